@@ -119,7 +119,7 @@ impl Survey {
     }
 
     /// Compares the next entry, in the order of paths.
-    pub(crate) fn add(&mut self, entry: Entry, previous: Option<&Previous>) {
+    pub(crate) fn add(&mut self, mut entry: Entry, previous: Option<&Previous>) {
         let items = items_of(previous);
         let is_before = |item: &Item| item.key.source == self.source && item.key.path < entry.path;
         while items.get(self.at).is_some_and(is_before) {
@@ -127,6 +127,10 @@ impl Survey {
         }
         let item = items.get(self.at);
         let item = item.filter(|i| i.key.source == self.source && i.key.path == entry.path);
+        if let Some(item) = item.filter(|_| entry.version.is_none() && entry.size == 0) {
+            // Only reading tells anything of it: the last size is as good a guess as any.
+            entry.size = item.size;
+        }
         let last = match (item, u32::try_from(self.at)) {
             (Some(item), Ok(at)) if looks_like(item, &entry) => Last::Alike(at),
             (Some(_), Ok(at)) => Last::Other(at),
@@ -316,7 +320,8 @@ fn names(key: &ItemKey) -> (&str, &[u8]) {
     (&key.source, &key.path)
 }
 
-/// How much of each config bundle items that probably did not change still need.
+/// How much of each config bundle will probably be needed: by items that did not change, and by those of several
+/// pieces, of which most stay when they do. Where they did not, the next full manifest sees it.
 pub(crate) fn usages(
     surveys: &[Survey],
     items: &[Item],
@@ -324,7 +329,9 @@ pub(crate) fn usages(
 ) -> Vec<Usage> {
     let mut live: BTreeMap<BundleId, HashMap<u64, u64>> = BTreeMap::new();
     let fates = surveys.iter().flat_map(|survey| &survey.fates);
-    for item in fates.filter_map(Fate::alike) {
+    let has_pieces = |item: &usize| items[*item].content.len() > 1;
+    let last = |fate: &Fate| fate.last().map(|item| item as usize).filter(has_pieces);
+    for item in fates.filter_map(|fate| fate.alike().or_else(|| last(fate))) {
         for (bundle, blob) in items[item].content.iter().filter_map(Piece::config_blob) {
             // A record that several items share is there once.
             live.entry(bundle).or_default().insert(blob.offset, blob.record_len());

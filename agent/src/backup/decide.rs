@@ -82,7 +82,7 @@ pub(crate) fn form(base: Option<Shape>, asked: bool) -> Option<FullReason> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(crate) bundle: BundleId,
-    /// Bytes of records that unchanged items still need.
+    /// Bytes of records that will probably be needed still.
     pub(crate) live: u64,
     /// Length of the file.
     pub(crate) total: u64,

@@ -592,3 +592,26 @@ async fn backup_has_what_is_renamed_while_it_runs() {
     let changed = ("source-changed-while-read".to_owned(), "directory".to_owned());
     assert!(!story.fleet.lock().findings.contains_key(&changed));
 }
+
+/// Each change of a source with few items is a quarter of them, and a full manifest follows.
+#[tokio::test(flavor = "multi_thread")]
+async fn of_a_large_file_that_is_alone_only_what_changed_is_sent() {
+    const MIB: usize = 1 << 20;
+    let mut story = Story::with_keys(&[]).await;
+    let mut bytes = tree::noise(6 * MIB, 1);
+    tree::write(&story.source(), "db", &bytes);
+    story.backup().await;
+    let mut sent = Vec::new();
+    // A little at its end, most of it, and a little again: then what is left of the first bundle moves.
+    for (changed, seed) in [(0, 2), (5, 3), (0, 4), (0, 5)] {
+        bytes.splice(..changed * MIB, tree::noise(changed * MIB, seed));
+        bytes.push(b'x');
+        tree::write(&story.source(), "db", &bytes);
+        let point = story.backup().await;
+        sent.push(point.added_bytes / MIB as u64);
+        let copy = story.path(&format!("copy-{seed}"));
+        story.restore(point.sequence, &copy).await;
+        tree::assert_equal(&story.source(), &copy);
+    }
+    assert_eq!(sent, [0, 5, 1, 0]);
+}
