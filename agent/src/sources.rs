@@ -21,11 +21,10 @@ use proto_types::Code;
 
 pub(crate) use bundle::Xattr as Attribute;
 pub use directory::DirectorySource;
-pub(crate) use directory::{Stat, Timestamp};
 pub(crate) use follower::{Follower, Followers};
 pub(crate) use guard::{Guard, Listener, SeenPoint, Watch};
 pub(crate) use held::HeldSource;
-pub(crate) use kind::{Kind, Opening, Said, Settings, Table};
+pub(crate) use kind::{Items, Kind, Name, Opening, Said, Settings, Table};
 pub use kind::{SourceConfig, configs_of};
 pub(crate) use pieces::Held;
 pub use pieces::{Cut, PIECE_BYTES, PieceData, Pieces, by_content, evenly};
@@ -99,7 +98,7 @@ pub struct Entry {
     pub path: Vec<u8>,
     /// What it is.
     pub kind: ItemKind,
-    /// Bytes of content, as far as that is known before it is read.
+    /// Bytes of content, as far as that is known before it is read; else 0.
     pub size: u64,
     /// As listed.
     pub attributes: Attributes,
@@ -185,7 +184,8 @@ pub struct SourceError {
 
 impl SourceError {
     /// With what is wrong, in words that name the source.
-    pub(crate) fn new(source: &str, code: Code, words: String) -> Self {
+    #[must_use]
+    pub fn new(source: &str, code: Code, words: String) -> Self {
         Self { source_name: source.to_owned(), code, words }
     }
 
@@ -306,6 +306,10 @@ pub trait Source: Send + Sync {
     fn prove(&self) -> Result<Proof, SourceError> {
         Ok(Proof::default())
     }
+
+    /// Ends what still runs for it, before it returns: the backup is over, or was interrupted. In that case another
+    /// thread may be reading, and the program ends without waiting for that one. Waits for nothing.
+    fn close(&self) {}
 
     /// Whether the config takes what has this path.
     fn chooses(&self, _path: &[u8]) -> bool {

@@ -142,6 +142,50 @@ fn invariant_l1_openraft_stays_in_the_raft_modules() {
     }
 }
 
+/// Kinds of sources are the folders of `agent/src/sources`.
+#[test]
+fn tidy_a_kind_of_source_is_known_to_its_folder_and_to_the_lists() {
+    let knowing = [
+        // The lists of kinds and of targets.
+        "agent/src/sources.rs",
+        "cli/src/verbs/restore/targets.rs",
+        // Options and verbs that are for Kubernetes alone.
+        "cli/src/verbs/restore/kubernetes.rs",
+        "cli/src/verbs/agent/rbac.rs",
+        // What is printed of an item, and the config of the example.
+        "agent/src/inspect.rs",
+        "cli/src/dev/",
+    ];
+    let folders = std::fs::read_dir(root().join("agent/src/sources")).expect("listed");
+    let folders = folders.map(|found| found.expect("listed").path()).filter(|path| path.is_dir());
+    let kinds: Vec<PathBuf> = folders.collect();
+    assert!(kinds.len() >= 3, "{kinds:?}");
+    let mut signs = vec!["= ItemKind::Object".to_owned()];
+    for kind in &kinds {
+        let name = kind.file_name().expect("a name").to_string_lossy();
+        let (first, rest) = name.split_at(1);
+        signs.extend([format!("\"{name}\""), format!("{}{rest}Config", first.to_uppercase())]);
+        signs.extend([format!("{name}::KIND"), format!("{name}::finding_kinds")]);
+    }
+    let mut found = Vec::new();
+    for (path, text) in
+        ["agent/src", "bundle/src", "cli/src"].iter().flat_map(|d| sources(&root().join(d)))
+    {
+        let shown = path.strip_prefix(root()).expect("below the root").display().to_string();
+        let is_own = kinds.iter().any(|kind| path.with_extension("").starts_with(kind));
+        if is_own || shown.ends_with("tests.rs") || knowing.iter().any(|k| shown.starts_with(k)) {
+            continue;
+        }
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
+            if signs.iter().any(|sign| line.contains(sign)) {
+                found.push(format!("{shown}: {}", line.trim()));
+            }
+        }
+    }
+    assert!(found.is_empty(), "let the kind say it, in `Kind` or `Settings`: {found:#?}");
+}
+
 #[test]
 fn tidy_no_macros_of_convenience_in_product_code() {
     let banned = [

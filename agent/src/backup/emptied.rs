@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use super::engine::Engine;
 use super::previous::Previous;
 use crate::finding_kinds::source;
-use crate::kubernetes::finding_kinds::OTHER_CLUSTER;
 use crate::{findings, home};
 use census::{Census, Part};
 use losses::Held;
@@ -63,7 +62,7 @@ impl Loss {
             Part::Top(_) => &source::PART_EMPTIED,
             Part::Bytes => &source::FILES_EMPTIED,
             Part::Dropped => &source::DROPPED,
-            Part::Cluster => &OTHER_CLUSTER,
+            Part::Cluster => &source::OTHER_CLUSTER,
         }
     }
 

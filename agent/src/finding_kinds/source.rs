@@ -43,6 +43,11 @@ proto_types::finding_kinds! {
     DROPPED = "source-dropped", Warning, Either,
         "put it back into agent.toml if nobody meant that; if it was meant, or has another name now, `strongroom finding \
          clear`. Until then the point is held";
+    /// A source is another cluster than before, as when somebody chose another context in its kubeconfig.
+    /// Every further point is of the other one. The last point of the first one is held.
+    OTHER_CLUSTER = "source-other-cluster", Critical, Either,
+        "have agent.toml lead to the right one: with a kubeconfig name its `context`, or it goes on to whatever is chosen \
+         there; if the cluster was built anew, `strongroom finding clear`. Until then the point is held";
     /// A source has had nothing to back up from its first point on.
     EMPTY = "source-empty", Warning, Either,
         "look for a volume that is not mounted, and at `path` and the patterns in agent.toml; if it is meant to be empty, \

@@ -1,12 +1,11 @@
-//! What people call an item of a point: an object of Kubernetes as `kubectl` takes it, a file by its
-//! path. Pure.
+//! What people call an item of a point: a file by its path, all else as its kind of source says. Pure.
 
-use bundle::{Item, ItemKind};
+use bundle::Item;
 use icu_normalizer::ComposingNormalizerBorrowed;
 
-use crate::kubernetes::{ObjectName, is_called};
 use crate::patterns::Patterns;
 use crate::sources::directory::restore::led_to;
+use crate::sources::{Kind, Name};
 
 /// One way to write each letter with its accents: names from other systems have others.
 const NFC: ComposingNormalizerBorrowed<'static> = ComposingNormalizerBorrowed::new_nfc();
@@ -41,44 +40,15 @@ impl Named {
         if self.source.as_ref().is_some_and(|source| *source != item.key.source) {
             return false;
         }
-        if item.kind == ItemKind::Object {
-            return ObjectName::parse(path).is_some_and(|name| self.is_object(&name));
+        if let Some(items) = Kind::items_like(item) {
+            let Self { text, pattern, namespaces, .. } = self;
+            return (items.is_called)(path, Name { text, pattern, namespaces });
         }
         let is_path = |path: &[u8]| path == self.text.as_bytes() || self.pattern.matches(path);
         // Restored into a directory, each of several sources is beneath its name.
         let in_source = || is_path(&[item.key.source.as_bytes(), b"/", path].concat());
         self.namespaces.is_empty()
             && (is_path(path) || self.text.starts_with(&item.key.source) && in_source())
-    }
-
-    fn is_object(&self, name: &ObjectName) -> bool {
-        let namespace = match &name.namespace {
-            Some(namespace) => Some(namespace),
-            None => Some(&name.name).filter(|_| name.kind.is("", "Namespace")),
-        };
-        let is_in = |wanted: &String| namespace == Some(wanted);
-        if !self.namespaces.is_empty() && !self.namespaces.iter().any(is_in) {
-            return false;
-        }
-        let is_kind = |text: &str| is_called(&name.kind, text);
-        let is_of_group = |group: &str, kind: &str| is_kind(&format!("{group}/{kind}"));
-        let is_name = |text: &str| is_part(text, &name.name);
-        let is_there = |text: &str| namespace.is_some_and(|namespace| is_part(text, namespace));
-        let parts: Vec<&str> = self.text.split('/').collect();
-        let is_called_so = match parts[..] {
-            [one] => is_kind(one) || is_name(one),
-            [first, one] => {
-                is_name(one) && (is_kind(first) || is_there(first)) || is_of_group(first, one)
-            }
-            [first, second, one] => {
-                is_name(one) && (is_of_group(first, second) || is_kind(first) && is_there(second))
-            }
-            [group, kind, place, one] => {
-                is_name(one) && is_of_group(group, kind) && is_there(place)
-            }
-            _ => false,
-        };
-        is_called_so || self.pattern.matches(&name.path())
     }
 }
 
@@ -99,26 +69,19 @@ pub fn nearest<'m>(text: &str, items: &'m [Item]) -> Option<&'m Item> {
             folded(name.unwrap_or(path)) == wanted
         })
     };
-    let files =
-        || items.iter().filter(|item| item.kind != ItemKind::Object && !item.key.path.is_empty());
+    let is_file = |item: &&Item| Kind::items_like(item).is_none();
+    let files = || items.iter().filter(is_file).filter(|item| !item.key.path.is_empty());
     let behind_links = led_to(text.trim_start_matches("./"), items);
     behind_links
-        .filter(|item| item.kind != ItemKind::Object)
+        .filter(is_file)
         .or_else(|| files().filter(is_end).max_by_key(|item| item.key.path.len()))
         .or_else(|| files().find(is_alike))
 }
 
-/// Whether a part of a name is what was written, which may be a pattern.
-fn is_part(text: &str, part: &str) -> bool {
-    let is_match = || {
-        let pattern = Patterns::new(&[format!("/{text}")]);
-        pattern.is_ok_and(|pattern| pattern.matches(part.as_bytes()))
-    };
-    text == part || text.contains(['*', '?', '[']) && is_match()
-}
-
 #[cfg(test)]
 mod tests {
+    use bundle::ItemKind;
+
     use super::super::tests::item;
     use super::*;
 

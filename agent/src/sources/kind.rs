@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use bundle::Item;
+use bundle::{Item, ItemKind};
 use proto::env::Env;
 use proto_types::{FindingKind, LogTime, Sha256};
 use serde::de::DeserializeOwned;
@@ -31,6 +31,8 @@ pub(crate) struct Kind {
     pub(crate) read: fn(&mut Table<'_>) -> Result<Arc<dyn Settings>, Error>,
     /// What can be wrong with no other kind.
     pub(crate) troubles: &'static [Trouble],
+    /// Its items, where they are no files.
+    pub(crate) items: Option<Items>,
     /// Parts of it that people think of as one, as namespaces are, with how many items each has.
     pub(crate) parts: Option<fn(&[Item]) -> Parts<'_>>,
     /// The path of the item that tells which of several a source is.
@@ -39,7 +41,31 @@ pub(crate) struct Kind {
     pub(crate) findings: &'static [FindingKind],
 }
 
+/// Items that only one kind of source has.
+pub(crate) struct Items {
+    /// What they are in a manifest, which does not say of which kind a source is.
+    pub(crate) kind: ItemKind,
+    /// Whether people call the one at this path so.
+    pub(crate) is_called: fn(&[u8], Name<'_>) -> bool,
+}
+
+/// The name of an item, as somebody wrote it.
+#[derive(Clone, Copy)]
+pub(crate) struct Name<'n> {
+    pub(crate) text: &'n str,
+    /// The text as a pattern.
+    pub(crate) pattern: &'n Patterns,
+    /// Where it has to be; none: anywhere.
+    pub(crate) namespaces: &'n [String],
+}
+
 impl Kind {
+    /// What is known of items like this one; nothing of files, directories and links, which any source may have.
+    pub(crate) fn items_like(item: &Item) -> Option<&'static Items> {
+        let mut all = KINDS.into_iter().filter_map(|kind| kind.items.as_ref());
+        all.find(|items| items.kind == item.kind)
+    }
+
     /// The kind of this name.
     pub(crate) fn named(name: &str) -> Option<&'static Self> {
         KINDS.into_iter().find(|kind| kind.name == name)
@@ -156,10 +182,33 @@ pub struct SourceConfig {
 }
 
 impl SourceConfig {
+    /// A source that whoever runs an agent as a library has opened already. No `agent.toml` can name one.
+    #[must_use]
+    pub fn of_open(source: Arc<dyn Source>) -> Self {
+        Self { name: source.name().to_owned(), settings: Arc::new(Open(source)) }
+    }
+
     /// Its settings, if they are of this kind.
     #[must_use]
     pub fn settings<T: 'static>(&self) -> Option<&T> {
         (&*self.settings as &dyn Any).downcast_ref()
+    }
+}
+
+/// A source that is the same for each backup.
+struct Open(Arc<dyn Source>);
+
+impl Debug for Open {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Open").field(&self.0.name()).finish()
+    }
+}
+
+impl Settings for Open {
+    fn say(&self, _said: &mut Said) {}
+
+    fn open(&self, _name: &str, _opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
+        Ok(self.0.clone())
     }
 }
 

@@ -49,7 +49,6 @@ mod words;
 
 pub use api::{Api, ApiFailure, Connection};
 pub use bindings::{AppBinding, app_bindings};
-pub(crate) use called::is_called;
 pub use called::is_category;
 pub(crate) use config::KIND;
 pub use config::KubernetesConfig;

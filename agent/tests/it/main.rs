@@ -9,6 +9,7 @@ mod fleet;
 mod keys;
 mod local;
 mod restore;
+mod seam;
 mod sources;
 mod story;
 mod tables;

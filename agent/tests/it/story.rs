@@ -80,11 +80,15 @@ impl Story {
 
     /// Starts the agent, or starts it again as after a crash.
     pub(crate) fn start_agent(&mut self) {
+        self.start_agent_with(self.config());
+    }
+
+    pub(crate) fn start_agent_with(&mut self, config: Config) {
         self.engine = None;
         let home = Home::open(&self.path("state"), &*self.env.random).unwrap();
         let recovery = agent::home::load_recovery_public(&self.path("recovery.pub")).unwrap();
         let client = self.agent_client();
-        let engine = Engine::new(self.config(), self.env.clone(), home, client, recovery);
+        let engine = Engine::new(config, self.env.clone(), home, client, recovery);
         self.engine = Some(engine.unwrap());
     }
 

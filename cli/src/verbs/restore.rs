@@ -6,7 +6,7 @@ pub(crate) mod kubernetes;
 mod missing;
 mod newest;
 mod point;
-mod targets;
+pub(crate) mod targets;
 mod verdict;
 
 use std::path::PathBuf;

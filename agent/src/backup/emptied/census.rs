@@ -7,7 +7,7 @@ use bundle::{Item, ItemKind, Location, Manifest, Piece, ProofState};
 use serde::{Deserialize, Serialize};
 
 use crate::shown;
-use crate::sources::{KINDS, above};
+use crate::sources::{KINDS, Kind, above};
 
 /// Where there are more, what each holds is not followed.
 const PARTS_MAX: usize = 1000;
@@ -88,7 +88,7 @@ impl Census {
             for item in items.iter().filter(|item| holds_something(item)) {
                 whole += 1;
                 // Only files can be hidden by others, at a mount point.
-                if item.kind != ItemKind::Object {
+                if Kind::items_like(item).is_none() {
                     bytes += item.size;
                     largest.insert((item.size, &item.key.path[..]));
                 }

@@ -13,8 +13,15 @@ use super::CommandSource;
 use crate::sources::{Kind, Opening, Said, Settings, Source, SourceError, Table};
 
 /// The output of a command.
-pub(crate) const KIND: Kind =
-    Kind { name: "command", read, troubles: &[], parts: None, identity: None, findings: &[] };
+pub(crate) const KIND: Kind = Kind {
+    name: "command",
+    read,
+    troubles: &[],
+    items: None,
+    parts: None,
+    identity: None,
+    findings: &[],
+};
 
 /// Stands for the path of a file that the program is to write.
 pub(super) const OUTPUT: &str = "{output}";

@@ -15,6 +15,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "directory",
     read,
     troubles: &troubles::ALL,
+    items: None,
     parts: None,
     identity: None,
     findings: finding_kinds::ALL,

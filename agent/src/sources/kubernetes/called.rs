@@ -1,7 +1,9 @@
-//! What people call a kind of objects: as `kubectl` takes it, by its kind, plural or short name, with
-//! its group or without. Pure.
+//! What people call a kind of objects, or one of them: as `kubectl` takes it, by its kind, plural or
+//! short name, with its group or without. Pure.
 
 use super::name::{KindName, ObjectName};
+use crate::patterns::Patterns;
+use crate::sources::Name;
 
 /// The short names that Kubernetes gives its own kinds.
 const SHORT: [(&str, &str, &[&str]); 30] = [
@@ -59,6 +61,45 @@ pub(crate) fn is_called(kind: &KindName, text: &str) -> bool {
 pub(crate) fn is_called_by(object: &ObjectName, text: &str) -> bool {
     let one = text.rsplit_once('/').filter(|(_, name)| *name == object.name);
     is_called(&object.kind, text) || one.is_some_and(|(kind, _)| is_called(&object.kind, kind))
+}
+
+/// Whether the object at a path has this name, in any of the ways in which people write one.
+pub(super) fn has_name(path: &[u8], Name { text, pattern, namespaces }: Name<'_>) -> bool {
+    let Some(name) = ObjectName::parse(path) else { return false };
+    let namespace = match &name.namespace {
+        Some(namespace) => Some(namespace),
+        None => Some(&name.name).filter(|_| name.kind.is("", "Namespace")),
+    };
+    let is_in = |wanted: &String| namespace == Some(wanted);
+    if !namespaces.is_empty() && !namespaces.iter().any(is_in) {
+        return false;
+    }
+    let is_kind = |text: &str| is_called(&name.kind, text);
+    let is_of_group = |group: &str, kind: &str| is_kind(&format!("{group}/{kind}"));
+    let is_name = |text: &str| is_part(text, &name.name);
+    let is_there = |text: &str| namespace.is_some_and(|namespace| is_part(text, namespace));
+    let parts: Vec<&str> = text.split('/').collect();
+    let is_called_so = match parts[..] {
+        [one] => is_kind(one) || is_name(one),
+        [first, one] => {
+            is_name(one) && (is_kind(first) || is_there(first)) || is_of_group(first, one)
+        }
+        [first, second, one] => {
+            is_name(one) && (is_of_group(first, second) || is_kind(first) && is_there(second))
+        }
+        [group, kind, place, one] => is_name(one) && is_of_group(group, kind) && is_there(place),
+        _ => false,
+    };
+    is_called_so || pattern.matches(&name.path())
+}
+
+/// Whether a part of a name is what was written, which may be a pattern.
+fn is_part(text: &str, part: &str) -> bool {
+    let is_match = || {
+        let pattern = Patterns::new(&[format!("/{text}")]);
+        pattern.is_ok_and(|pattern| pattern.matches(part.as_bytes()))
+    };
+    text == part || text.contains(['*', '?', '[']) && is_match()
 }
 
 /// Whether a text stands for kinds of all sorts: `kubectl` means those that run something and are reached by it, and

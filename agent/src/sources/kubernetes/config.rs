@@ -4,11 +4,13 @@ use std::any::Any;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bundle::ItemKind;
 use proto::env::{BoxFuture, Env};
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use toml::de::Error;
 
+use super::called::has_name;
 use super::controllers::{self, Controller, config::RawController};
 use super::inventory::namespaces;
 use super::{
@@ -17,7 +19,7 @@ use super::{
 };
 use crate::patterns::Selection;
 use crate::sources::{
-    Follower, Guard, Kind, Opening, Said, Settings, Source, SourceError, Table, Watch,
+    Follower, Guard, Items, Kind, Opening, Said, Settings, Source, SourceError, Table, Watch,
 };
 
 /// A Kubernetes cluster.
@@ -25,6 +27,7 @@ pub(crate) const KIND: Kind = Kind {
     name: "kubernetes",
     read,
     troubles: &troubles::ALL,
+    items: Some(Items { kind: ItemKind::Object, is_called: has_name }),
     parts: Some(namespaces),
     identity: Some(CLUSTER_ITEM),
     findings: finding_kinds::ALL,

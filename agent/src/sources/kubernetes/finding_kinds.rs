@@ -7,11 +7,6 @@ proto_types::finding_kinds! {
     FORBIDDEN = "source-forbidden", Critical, ByItself,
         "`strongroom agent rbac --config agent.toml --kubeconfig ADMIN | kubectl apply -f -` grants what is missing; \
          skipped.txt in the agent's state_dir names verb and resource";
-    /// A source is another cluster than before, as when somebody chose another context in its kubeconfig.
-    /// Every further point is of the other one. The last point of the first one is held.
-    OTHER_CLUSTER = "source-other-cluster", Critical, Either,
-        "name the right `context` in agent.toml, for a kubeconfig goes on to whatever is chosen in it; if the cluster was \
-         built anew, `strongroom finding clear`. Until then the point is held";
     /// No pod of a watched controller has been ready for 15 seconds, although some are desired. Its objects
     /// are in the points. Scaled to zero is maintenance, and no finding.
     CONTROLLER_STOPPED = "controller-stopped", Critical, ByItself,

@@ -10,7 +10,7 @@ use agent::history::{self, Change, History, Named, Seen, Stretch, Until, Wanted}
 use agent::point_store::{PointInfo, PointSelector};
 use agent::progress::ProgressEvent;
 use agent::shown::{self, plain};
-use bundle::{Item, ItemKind};
+use bundle::Item;
 use clap::Args;
 use proto::v1::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
@@ -22,6 +22,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::{Rows, count, quoted};
 use crate::verbs::opening::{KeyArgs, PointKey, in_file, in_fleet};
+use crate::verbs::restore::targets;
 use crate::{operator, when};
 
 /// Arguments of `backup history`.
@@ -381,13 +382,13 @@ fn path_of(item: &Item) -> String {
 /// A pattern that matches this item and nothing beside it.
 fn pattern(item: &Item, info: &PointInfo) -> String {
     let path = String::from_utf8_lossy(&item.key.path);
-    let is_object = item.kind == ItemKind::Object;
+    let is_file = targets::home_of(item, false).is_none();
     let mut pattern = String::new();
-    if !is_object && info.proofs.len() > 1 {
+    if is_file && info.proofs.len() > 1 {
         pattern.push_str(&format!("/{}", item.key.source));
     }
     // A name alone is looked for at any depth.
-    if !is_object || !path.contains('/') {
+    if is_file || !path.contains('/') {
         pattern.push('/');
     }
     for c in path.chars() {
@@ -427,7 +428,7 @@ impl Place<'_> {
         }
     }
 
-    /// What brings an item back. Of an object that is there in another state, people want the old one in its place.
+    /// What brings an item back. `is_other`: the newest point has it in another state.
     fn command(&self, item: &Item, place: usize, info: &PointInfo, is_other: bool) -> String {
         let mut words = vec!["strongroom".to_owned(), "restore".to_owned()];
         let mut add = |option: &str, value: String| words.extend([option.to_owned(), value]);
@@ -438,15 +439,14 @@ impl Place<'_> {
         if !item.key.path.is_empty() {
             add("--include", pattern(item, info));
         }
-        if item.kind == ItemKind::Object && info.proofs.len() > 1 {
-            add("--source", item.key.source.clone());
-        }
-        match item.kind {
-            ItemKind::Object if is_other => {
-                words.extend(["--to-kubernetes", "--on-conflict", "overwrite"].map(str::to_owned));
+        match targets::home_of(item, is_other) {
+            Some(options) => {
+                if info.proofs.len() > 1 {
+                    add("--source", item.key.source.clone());
+                }
+                words.extend(options.iter().map(|option| (*option).to_owned()));
             }
-            ItemKind::Object => words.push("--to-kubernetes".to_owned()),
-            _ => add("--to", "restored".to_owned()),
+            None => add("--to", "restored".to_owned()),
         }
         words.extend(self.arguments.key.words());
         words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")

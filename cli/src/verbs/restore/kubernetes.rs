@@ -7,6 +7,7 @@ use std::sync::Arc;
 use agent::kubernetes::restore::Cluster;
 use agent::kubernetes::{Connection, ObjectFilter, is_category};
 use agent::restore::{Filter, Target};
+use bundle::{Item, ItemKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args};
 use proto_types::check_cluster_name;
@@ -61,6 +62,16 @@ pub(crate) fn contradiction(given: &ArgMatches) -> Option<(&'static str, &'stati
     let pairs = without_cluster.map(|option| (option, "to"));
     let mut pairs = pairs.chain([("socket", "from"), ("socket", "into_cluster")]);
     pairs.find(|(one, other)| is_typed(one) && is_typed(other))
+}
+
+/// The options that bring an item into a cluster, if it is an object. Of one that is there in another state, people
+/// want the old one in its place.
+pub(super) fn options_for(item: &Item, is_other: bool) -> Option<&'static [&'static str]> {
+    let options: &[&str] = match is_other {
+        true => &["--to-kubernetes", "--on-conflict", "overwrite"],
+        false => &["--to-kubernetes"],
+    };
+    (item.kind == ItemKind::Object).then_some(options)
 }
 
 impl KubernetesArgs {

@@ -5,7 +5,7 @@ use agent::point_store::PointSelector;
 use agent::restore::Plan;
 use proto::v1::{BackupNowRequest, ReadPurpose};
 
-use super::Way;
+use super::{Way, targets};
 use crate::verbs::backup::now;
 use crate::verbs::opening::in_fleet;
 
@@ -16,14 +16,13 @@ pub(super) async fn keeping(
     opened: &OpenedPoint,
     plan: &Plan<'_>,
 ) -> Option<OpenedPoint> {
-    let kubernetes = &way.arguments.kubernetes;
-    let is_elsewhere = way.arguments.from.is_some() || kubernetes.into_cluster.is_some();
+    let is_elsewhere = way.arguments.from.is_some() || targets::is_elsewhere(way.arguments);
     if is_elsewhere || !plan.needs_point() {
         return None;
     }
     for made in [false, true] {
         if made {
-            let socket = kubernetes.socket.as_ref()?;
+            let socket = targets::agent_socket(way.arguments)?;
             let request = BackupNowRequest::default();
             if let Err(error) = now::take(socket, request, way.context).await {
                 let words = format!("the agent made no safety point ({error}): a file is made");

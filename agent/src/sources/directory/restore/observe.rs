@@ -13,8 +13,8 @@ use super::attributes;
 pub(crate) use super::plan::Observed;
 use super::tree::{Excuse, Excuses, ReadBack};
 use crate::beneath::{Root, file_in, split};
+use crate::sources::directory::{Stat, Timestamp};
 use crate::sources::directory::{attributes_of, stat};
-use crate::sources::{Stat, Timestamp};
 
 /// Which attributes this process may set, and so which it compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -66,7 +66,7 @@ pub(super) fn begin(excuses: &Excuses, owners: bool) -> Report {
 mod tests {
     use super::super::tree::Excuse;
     use super::*;
-    use crate::sources::Timestamp;
+    use crate::sources::directory::Timestamp;
 
     #[test]
     fn what_could_not_be_set_is_told_without_driving_a_terminal() {

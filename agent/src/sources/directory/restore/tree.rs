@@ -26,7 +26,7 @@ use sha2::{Digest, Sha256};
 use super::observe::{Rights, content_equals, is_rounded};
 use super::{DirectoryError, attributes};
 use crate::beneath::{Root, split};
-use crate::sources::{Stat, Timestamp};
+use crate::sources::directory::{Stat, Timestamp};
 
 /// The full path of something beneath the target, for messages.
 pub(crate) fn place(to: &Path, path: &[u8]) -> PathBuf {
