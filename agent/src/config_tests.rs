@@ -235,3 +235,29 @@ fn config_of_controllers() {
         assert!(error.contains(expected), "{error}\nexpected {expected}");
     }
 }
+
+#[test]
+fn config_of_a_command() {
+    let begin = GOOD.find("[[sources]]").unwrap();
+    let parse = |keys: &str| {
+        let text = format!("{}[[sources]]\nkind = \"command\"\n{keys}\n", &GOOD[..begin]);
+        Config::parse(Path::new("/conf/agent.toml"), &text)
+    };
+    let with = |key: &str| format!("command = [\"pg_dump\"]\n{key}");
+    parse(&with("file = \"dumps/shop.sql\"\ntimeout_seconds = 604800")).unwrap();
+    for (keys, expected) in [
+        (String::new(), "the key `command` is missing"),
+        ("command = []".to_owned(), "sources.command: it is empty"),
+        ("command = [\"pg_dump shop\"]".to_owned(), "no shell takes it apart"),
+        ("command = \"pg_dump shop\"".to_owned(), "no shell takes it apart"),
+        (with("file = \"../shop.sql\""), "sources.file: \"../shop.sql\": write a name"),
+        (with("file = \"/srv/shop.sql\""), "or a relative path"),
+        (with(&format!("file = \"{}\"", "x".repeat(256))), "more than 255 bytes"),
+        (with("timeout_seconds = 0"), "sources.timeout_seconds: 0: use 1 to 604800"),
+        (with("timeout_seconds = 9223372036854775807"), "use 1 to 604800"),
+        (with("path = \"/srv\""), "unknown key `path`"),
+    ] {
+        let error = parse(&keys).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}\nexpected {expected}");
+    }
+}

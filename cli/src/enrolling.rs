@@ -451,6 +451,28 @@ fn agent_config(answer: &v1::EnrolResponse, metrics: Option<SocketAddr>) -> Resu
          # keys = [\"*.key\"]        # files whose content goes into the key bundle\n\
          # exclude = [\"*.tmp\"]\n#\n\
          # [[sources]]\n# kind = \"kubernetes\"    # backed up with every change, too\n\
-         # kubeconfig = \"/etc/kubernetes/admin.conf\"    # outside of a pod\n"
+         # kubeconfig = \"/etc/kubernetes/admin.conf\"    # outside of a pod\n#\n\
+         # [[sources]]\n# kind = \"command\"\n# command = [\"pg_dump\", \"shop\"]\n"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only here words of a coordinator come into `agent.toml`, where a source may name a program.
+    #[test]
+    fn enroll_lets_no_word_of_a_coordinator_become_a_source() {
+        let source = "\n[[sources]]\nkind = 'command'\ncommand = ['true']\n#";
+        for end in ["", "\"", "'", "\"\"\"", "'''", "\"]", "\\"] {
+            let words = format!("harbour{end}{source}");
+            let mut answer = v1::EnrolResponse { name: words.clone(), ..Default::default() };
+            answer.members.push(Default::default());
+            answer.members[0].address.clone_from(&words);
+            let config: toml::Table = agent_config(&answer, None).unwrap().parse().unwrap();
+            assert_eq!(config.get("sources"), None, "{end}");
+            assert_eq!(config["cluster"].as_str(), Some(&*words));
+            assert_eq!(config["coordinators"][0].as_str(), Some(&*words));
+        }
+    }
 }

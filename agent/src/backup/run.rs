@@ -39,6 +39,15 @@ pub(super) struct Run<'a> {
 /// A source compared with the last point, and what could not be listed; or why it cannot be read.
 type Surveyed = Result<(Arc<dyn Source>, Survey, Paths), SourceError>;
 
+/// Closes sources however their backup ends, also where it is dropped while they are read.
+struct Closer(Vec<Arc<dyn Source>>);
+
+impl Drop for Closer {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|source| source.close());
+    }
+}
+
 /// What a backup ends in.
 pub(super) struct Outcome {
     /// The acknowledged point.
@@ -114,6 +123,7 @@ impl Run<'_> {
                 }
             }
         }
+        let _closer = Closer(sources.clone());
         let previous = previous.map(|p| Arc::into_inner(p).ok_or(BackupError::Lost)).transpose()?;
         if errors.len() == sources.len() {
             return Err(BackupError::Sources(errors));

@@ -4,11 +4,12 @@
 mod config;
 mod process;
 
-use std::fs::File;
+use std::fmt::Display;
 use std::io::Read;
 use std::path::PathBuf;
 
 use bundle::ItemKind;
+use proto_types::count;
 use tokio::runtime::Handle;
 
 use super::{
@@ -17,7 +18,7 @@ use super::{
 };
 pub use config::CommandConfig;
 pub(crate) use config::KIND;
-use process::Process;
+use process::{Process, Traces};
 
 const INCOMPLETE: ReadError = ReadError::Because(Trouble::INCOMPLETE);
 
@@ -25,11 +26,10 @@ const INCOMPLETE: ReadError = ReadError::Because(Trouble::INCOMPLETE);
 pub(crate) struct CommandSource {
     name: String,
     config: CommandConfig,
-    /// How much it gave when a point last had it: as good a guess as any.
-    last_size: u64,
     /// Where it may write for a moment.
     directory: PathBuf,
     runtime: Handle,
+    traces: Traces,
 }
 
 impl Source for CommandSource {
@@ -41,7 +41,7 @@ impl Source for CommandSource {
         found(Entry {
             path: self.config.file.clone().into_bytes(),
             kind: ItemKind::File,
-            size: self.last_size,
+            size: 0,
             attributes: Attributes::PRIVATE,
             // Only running it says whether it changed.
             version: None,
@@ -52,63 +52,54 @@ impl Source for CommandSource {
     }
 
     fn read(&self, _entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError> {
-        let failed = |error: std::io::Error| {
-            tracing::warn!(source = self.name, %error, "its command cannot be run");
-            INCOMPLETE
-        };
-        let mut process =
-            Process::begin(&self.config, &self.directory, &self.runtime).map_err(failed)?;
-        let from: Box<dyn Read + Send> = match process.file() {
-            None => Box::new(process.output().map_err(failed)?),
-            // It is there when the program has ended.
-            Some(path) => {
-                let path = path.to_owned();
-                self.check(&mut process)?;
-                Box::new(File::open(path).map_err(failed)?)
-            }
-        };
+        let begun = Process::begin(&self.config, &self.directory, &self.runtime, &self.traces);
+        let mut process = begun.map_err(|error| self.failed(error, ""))?;
+        let from = process.output().map_err(|error| self.failed(error, &process.said()))?;
         Ok(Box::new(Output { source: self, process, pieces: Pieces::new(from, by_content()) }))
+    }
+
+    fn close(&self) {
+        self.traces.close();
     }
 }
 
 impl CommandSource {
-    /// Waits for the program's end, and tells this machine's owner of a bad one. Its words are for nobody else
-    /// (invariant K1).
-    fn check(&self, process: &mut Process) -> Result<(), ReadError> {
-        let Err(problem) = process.end() else { return Ok(()) };
-        let said = crate::shown::plain(&process.said());
-        tracing::warn!(source = self.name, %problem, said, "its command failed");
-        Err(INCOMPLETE)
+    /// Tells this machine's owner what went wrong, and what the program said. That is for nobody else (invariant
+    /// K1).
+    fn failed(&self, problem: impl Display, said: &str) -> ReadError {
+        // One that the agent ended has not failed.
+        if !self.traces.is_closed() {
+            let said = crate::shown::plain(said);
+            tracing::warn!(source = self.name, %problem, said, "its command failed");
+        }
+        INCOMPLETE
     }
 }
 
 /// What the program gives.
 struct Output<'s> {
     source: &'s CommandSource,
-    process: Process,
+    process: Process<'s>,
     pieces: Pieces<Box<dyn Read + Send>>,
+}
+
+impl Output<'_> {
+    fn failed(&mut self, problem: impl Display) -> ReadError {
+        self.source.failed(problem, &self.process.said())
+    }
 }
 
 impl Reading for Output<'_> {
     fn piece(&mut self) -> Result<Option<PieceData>, ReadError> {
-        self.pieces.piece().map_err(|error| {
-            let said = crate::shown::plain(&self.process.said());
-            tracing::warn!(source = self.source.name, %error, said, "its command's output ends early");
-            INCOMPLETE
-        })
+        self.pieces.piece().map_err(|error| self.failed(error))
     }
 
     fn end(&mut self) -> Result<End, ReadError> {
-        self.source.check(&mut self.process)?;
+        self.process.end().map_err(|error| self.failed(error))?;
         let (bytes, min_bytes) = (self.pieces.bytes(), self.source.config.min_bytes);
         if bytes < min_bytes {
-            tracing::warn!(
-                source = self.source.name,
-                bytes,
-                min_bytes,
-                "its command gave too little"
-            );
-            return Err(INCOMPLETE);
+            let bytes = count(bytes, "byte");
+            return Err(self.failed(format!("it gave {bytes}, and min_bytes is {min_bytes}")));
         }
         Ok(End::of(None))
     }

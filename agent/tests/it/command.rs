@@ -1,5 +1,8 @@
 //! A source that is the output of a command.
 
+use std::path::Path;
+use std::time::Duration;
+
 use agent::backup::BackupRequest;
 use agent::progress::NoProgress;
 use proto::v1::{self, ProofState};
@@ -65,4 +68,44 @@ async fn command_output_is_kept_whole_or_as_it_was() {
     assert!(story.fleet.lock().findings.is_empty());
     let again = story.backup().await;
     assert!(again.unchanged, "the same output is no change");
+}
+
+/// Begins another program, writes a secret, and does not end.
+const SLOW: &str = r#"
+[[sources]]
+kind = "command"
+command = ["sh", "-c", "echo secret > {output}; sleep 100 & echo $! {output} > begun; mv begun running; wait"]
+"#;
+
+/// A stopped agent waits for nothing, and the program is in a group of its own, which no Ctrl-C reaches.
+#[tokio::test(flavor = "multi_thread")]
+async fn command_ends_with_a_backup_that_is_interrupted_and_leaves_nothing_unsealed() {
+    let mut story = Story::with_keys(&[]).await;
+    story.tables = SLOW;
+    story.start_agent();
+    let running = story.path("running");
+    let said = tokio::select! {
+        ended = story.try_backup(false) => panic!("{ended:?}"),
+        said = until("it runs", || std::fs::read_to_string(&running).ok()) => said,
+    };
+    let (process, output) = said.trim().split_once(' ').unwrap();
+    assert!(!Path::new(output).exists());
+    until("what it began has ended", || {
+        let state = std::fs::read_to_string(format!("/proc/{process}/stat"));
+        // Nobody may be there to wait for it.
+        state.ok().is_none_or(|state| state.contains(") Z ")).then_some(())
+    })
+    .await;
+}
+
+async fn until<T>(what: &str, ask: impl Fn() -> Option<T>) -> T {
+    let waiting = async {
+        loop {
+            match ask() {
+                Some(found) => return found,
+                None => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), waiting).await.expect(what)
 }

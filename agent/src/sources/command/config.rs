@@ -4,12 +4,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bundle::Item;
 use serde::Deserialize;
 use tokio::runtime::Handle;
 use toml::de::Error;
 
-use super::CommandSource;
+use super::{CommandSource, Traces};
 use crate::sources::{Kind, Opening, Said, Settings, Source, SourceError, Table};
 
 /// The output of a command.
@@ -25,6 +24,11 @@ pub(crate) const KIND: Kind = Kind {
 
 /// Stands for the path of a file that the program is to write.
 pub(super) const OUTPUT: &str = "{output}";
+
+/// No other source is backed up while a command runs.
+const TIMEOUT_SECONDS_MAX: u64 = 7 * 24 * 3600;
+/// What has a longer name could be backed up, and not restored.
+const NAME_BYTES_MAX: usize = 255;
 
 /// A command as a source.
 #[derive(Debug, Clone)]
@@ -46,7 +50,7 @@ pub struct CommandConfig {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Keys {
-    command: Vec<String>,
+    command: Written,
     #[serde(default = "file")]
     file: String,
     #[serde(default = "min_bytes")]
@@ -55,6 +59,15 @@ struct Keys {
     timeout_seconds: u64,
     #[serde(default)]
     key: bool,
+}
+
+/// A command as people write it.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "a command is a list of texts: the program and its arguments")]
+enum Written {
+    List(Vec<String>),
+    /// As for a shell.
+    Line(String),
 }
 
 fn file() -> String {
@@ -71,18 +84,28 @@ const fn timeout_seconds() -> u64 {
 
 fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     let Keys { command, file, min_bytes, timeout_seconds, key } = table.keys()?;
+    let (command, is_line) = match command {
+        Written::List(list) => {
+            let is_line = matches!(&list[..], [one] if one.contains(' ') && !one.contains('/'));
+            (list, is_line)
+        }
+        Written::Line(line) => (vec![line], true),
+    };
     if command.first().is_none_or(String::is_empty) {
         table.problem("command", "it is empty: write the program and its arguments");
-    } else if command.len() == 1 && command[0].contains(' ') && !command[0].contains('/') {
+    } else if is_line {
         let words = "no shell takes it apart: write [\"program\", \"argument\"], or [\"sh\", \"-c\", \"…\"]";
         table.problem("command", format!("{:?}: {words}", command[0]));
     }
     let parts = || file.split('/');
     if parts().any(|part| matches!(part, "" | "." | "..")) || file.contains('\0') {
-        table.problem("file", format!("{file:?}: write a name, or a path without `..`"));
+        table.problem("file", format!("{file:?}: write a name, or a relative path without `..`"));
+    } else if parts().any(|part| part.len() > NAME_BYTES_MAX) {
+        table.problem("file", format!("no file has a name of more than {NAME_BYTES_MAX} bytes"));
     }
-    if timeout_seconds == 0 {
-        table.problem("timeout_seconds", "0: use at least 1");
+    if !(1..=TIMEOUT_SECONDS_MAX).contains(&timeout_seconds) {
+        let words = format!("{timeout_seconds}: use 1 to {TIMEOUT_SECONDS_MAX}, which is a week");
+        table.problem("timeout_seconds", words);
     }
     let directory = table.base.to_owned();
     let config =
@@ -104,14 +127,12 @@ impl Settings for CommandConfig {
     }
 
     fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
-        let is_last =
-            |item: &&Item| item.key.source == name && item.key.path == self.file.as_bytes();
         Ok(Arc::new(CommandSource {
             name: name.to_owned(),
-            last_size: opening.items.iter().find(is_last).map_or(0, |item| item.size),
             config: self.clone(),
             directory: opening.spool.to_owned(),
             runtime: Handle::current(),
+            traces: Traces::default(),
         }))
     }
 }

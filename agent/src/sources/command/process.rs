@@ -5,6 +5,7 @@ use std::io::{Error, ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -19,15 +20,55 @@ use super::config::{CommandConfig, OUTPUT};
 const SAID_BYTES: u64 = 2000;
 
 /// A running program.
-pub(super) struct Process {
+pub(super) struct Process<'t> {
     child: Child,
-    /// Its processes, until it has ended.
-    group: Option<Pid>,
-    /// Of its own, gone with it.
-    directory: PathBuf,
+    traces: &'t Traces,
     file: Option<PathBuf>,
     said: File,
     limit: Limit,
+}
+
+/// What there is of a program on this machine. Others than who waits for it can take that away.
+#[derive(Default)]
+pub(super) struct Traces(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Its processes, until it has ended.
+    group: Option<Pid>,
+    /// Of its own, gone with it.
+    directory: Option<PathBuf>,
+    /// Whether no program may begin any more.
+    is_closed: bool,
+}
+
+impl Traces {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the program, removes what it wrote, and lets none begin afterwards.
+    pub(super) fn close(&self) {
+        let mut state = self.state();
+        state.is_closed = true;
+        state.clear();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.state().is_closed
+    }
+}
+
+impl State {
+    fn clear(&mut self) {
+        // With all that it began: nobody takes what they give.
+        if let Some(group) = self.group.take() {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+        if let Some(Err(error)) = self.directory.take().map(std::fs::remove_dir_all) {
+            tracing::warn!(%error, "what a command wrote could not be removed");
+        }
+    }
 }
 
 /// Waits for it as long as it may run.
@@ -45,29 +86,41 @@ impl Limit {
     }
 }
 
-impl Process {
+impl<'t> Process<'t> {
     /// Runs a command. What it writes stands in a directory below `spool` for as long as it is read.
     pub(super) fn begin(
         config: &CommandConfig,
         spool: &Path,
         runtime: &Handle,
+        traces: &'t Traces,
     ) -> Result<Self, Error> {
-        // The program runs in another directory than the agent.
-        let spool = std::path::absolute(spool)?;
-        let directory = spool.join(format!("command-{}", config.file.replace('/', "-")));
+        let mut state = traces.state();
+        if state.is_closed {
+            return Err(ErrorKind::Interrupted.into());
+        }
+        // The program runs in another directory than the agent. Sources are read one after the other.
+        let directory = std::path::absolute(spool)?.join("command");
         crate::home::make_directory(&directory).map_err(Error::other)?;
-        let begun = Self::begin_in(config, &directory, runtime);
-        begun.inspect_err(|_| drop(std::fs::remove_dir_all(&directory)))
+        let begun = Self::begin_in(config, state.directory.insert(directory), runtime, traces);
+        let process = begun.inspect_err(|_| state.clear())?;
+        state.group = process.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        Ok(process)
     }
 
-    fn begin_in(config: &CommandConfig, directory: &Path, runtime: &Handle) -> Result<Self, Error> {
+    fn begin_in(
+        config: &CommandConfig,
+        directory: &Path,
+        runtime: &Handle,
+        traces: &'t Traces,
+    ) -> Result<Self, Error> {
         let said = directory.join("said");
-        let errors = File::create(&said)?;
+        let (errors, said) = (File::create(&said)?, File::open(said)?);
         let writes = config.command.iter().any(|part| part.contains(OUTPUT));
         let file = writes.then(|| directory.join("output"));
         let path = file.as_deref().unwrap_or(Path::new("")).to_string_lossy();
         let mut parts = config.command.iter().map(|part| part.replace(OUTPUT, &path));
-        let mut command = Command::new(parts.next().unwrap_or_default());
+        let program = parts.next().unwrap_or_default();
+        let mut command = Command::new(&program);
         command
             .args(parts)
             .current_dir(&config.directory)
@@ -77,30 +130,32 @@ impl Process {
             .process_group(0);
         let child = {
             let _within = runtime.enter();
-            command.spawn()?
+            let named = |error: Error| Error::other(format!("{program:?} cannot be run: {error}"));
+            command.spawn().map_err(named)?
         };
-        let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let end = Instant::now() + Duration::from_secs(config.timeout_seconds);
         let limit = Limit { runtime: runtime.clone(), end };
-        let (directory, said) = (directory.to_owned(), File::open(said)?);
-        Ok(Self { child, group, directory, file, said, limit })
+        Ok(Self { child, traces, file, said, limit })
     }
 
-    /// The file that it writes, if it was given one.
-    pub(super) fn file(&self) -> Option<&Path> {
-        self.file.as_deref()
-    }
-
-    /// What it writes to its standard output.
-    pub(super) fn output(&mut self) -> Result<impl Read + Send + use<>, Error> {
-        let from = self.child.stdout.take().ok_or(ErrorKind::NotFound)?;
-        Ok(Output { from, limit: self.limit.clone() })
+    /// What it gives: its standard output, or the file that it was told to write, once it has ended.
+    pub(super) fn output(&mut self) -> Result<Box<dyn Read + Send>, Error> {
+        let Some(path) = self.file.clone() else {
+            let from = self.child.stdout.take().ok_or(ErrorKind::NotFound)?;
+            return Ok(Box::new(Output { from, limit: self.limit.clone() }));
+        };
+        self.end()?;
+        // To open a pipe would wait for ever.
+        if !path.is_file() {
+            return Err(Error::other(format!("it ended well, and wrote no file to {OUTPUT}")));
+        }
+        Ok(Box::new(File::open(path)?))
     }
 
     /// Waits for its end.
     pub(super) fn end(&mut self) -> Result<(), Error> {
         let status = self.limit.wait(self.child.wait())?;
-        self.group = None;
+        self.traces.state().group = None;
         match (status.code(), status.signal()) {
             (Some(0), _) => Ok(()),
             (Some(code), _) => Err(Error::other(format!("it ended with exit code {code}"))),
@@ -120,15 +175,9 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for Process<'_> {
     fn drop(&mut self) {
-        // With all that it began: nobody takes what they give.
-        if let Some(group) = self.group {
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-        if let Err(error) = std::fs::remove_dir_all(&self.directory) {
-            tracing::warn!(%error, "what a command wrote could not be removed");
-        }
+        self.traces.state().clear();
     }
 }
 

@@ -13,7 +13,8 @@ fn source(directory: &Path, command: &[&str]) -> CommandSource {
         directory: directory.to_owned(),
     };
     let (name, runtime) = ("db".to_owned(), Handle::current());
-    CommandSource { name, config, last_size: 0, directory: directory.join("spool"), runtime }
+    let (directory, traces) = (directory.join("spool"), Traces::default());
+    CommandSource { name, config, directory, runtime, traces }
 }
 
 fn read(source: &CommandSource) -> Result<Vec<u8>, ReadError> {
@@ -49,6 +50,7 @@ fn outputs() {
         (&["bash", "-o", "pipefail", "-c", "(printf abcdef; exit 3) | cat"], Err(())),
         (&["printf", "ab"], Err(())),
         (&["true", "{output}"], Err(())),
+        (&["mkfifo", "{output}"], Err(())),
         (&["no-such-program"], Err(())),
         // It ends, and what it began goes on; it hangs, and writes or not.
         (&["sh", "-c", "printf abc; sleep 60"], Err(())),
