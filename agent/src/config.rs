@@ -294,7 +294,7 @@ fn read_source(
         table.problem("kind", format!("{kind:?} is unknown: this version knows {known}"));
         return Ok(None);
     };
-    Ok(Some(SourceConfig { name, settings: (known.read)(table)? }))
+    Ok(Some(SourceConfig { name, kind: Some(known), settings: (known.read)(table)? }))
 }
 
 /// Whether a key of the table itself, and not of one within it, stands there.

@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 use super::engine::Engine;
 use super::previous::Previous;
 use crate::finding_kinds::source;
+use crate::sources::SourceConfig;
 use crate::{findings, home};
-use census::{Census, Part};
+use census::{Census, Kinds, Part};
 use losses::Held;
 
 const FILE: &str = "emptied.json";
@@ -67,7 +68,7 @@ impl Loss {
     }
 
     /// Whether it is so still, in a point that holds so much of the part.
-    fn stands(&self, left: u64, manifest: &Manifest) -> bool {
+    fn stands(&self, left: u64, census: &Census, manifest: &Manifest) -> bool {
         let is_back = |path: &Vec<u8>| census::has(manifest, &self.source, path);
         match self.part {
             Part::Whole if self.held == 0 => left == 0,
@@ -76,8 +77,8 @@ impl Loss {
             Part::Top(_) => losses::is_loss(self.held, left, true),
             Part::Bytes => losses::is_loss_of_bytes(self.held, left),
             Part::Cluster => {
-                let now = census::cluster(manifest, &self.source);
-                now.is_some_and(|now| !self.gone.contains(&now))
+                let now = census.clusters.get(&self.source);
+                now.is_some_and(|now| !self.gone.contains(now))
             }
             Part::Dropped => false,
         }
@@ -111,6 +112,7 @@ struct Notes {
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     path: PathBuf,
+    kinds: Kinds,
     seen: BTreeMap<(String, Part), Vec<Held>>,
     census: Census,
     /// The manifest that was looked at last.
@@ -122,7 +124,7 @@ pub(super) struct Watch {
 
 impl Watch {
     /// With what an agent before this one noted. Notes that cannot be read cost the comparison with the point before.
-    pub(super) fn load(directory: &Path) -> Self {
+    pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
         let path = directory.join(FILE);
         let read = std::fs::read(&path).ok();
         let notes = read.and_then(|bytes| serde_json::from_slice::<Notes>(&bytes).ok());
@@ -138,7 +140,15 @@ impl Watch {
             }
             seen.insert((source, part), vec![Held { point: 0, at_millis: 0, items }]);
         }
-        Self { path, seen, written: notes.clone(), notes, ..Self::default() }
+        let kinds = sources.iter().filter_map(|source| Some((source.name.clone(), source.kind?)));
+        Self {
+            path,
+            kinds: kinds.collect(),
+            seen,
+            written: notes.clone(),
+            notes,
+            ..Self::default()
+        }
     }
 
     /// Begins to know clusters anew where the keys are others than before. A finding that stands is for a person to end.
@@ -164,8 +174,8 @@ impl Watch {
             let noted = self.seen.values_mut().flatten();
             noted.for_each(|held| held.point = point.saturating_sub(1));
         }
-        let census = Census::of(manifest);
-        self.look_where(point, now, &census, manifest);
+        let census = Census::of(manifest, &self.kinds);
+        self.look_where(point, now, &census);
         let mut lost: Vec<&(String, Part)> = Vec::new();
         for (key, items) in &census.counts {
             let (source, part) = key;
@@ -221,11 +231,11 @@ impl Watch {
         let stands = |loss: &Loss| {
             let is_failed = census.failed.contains(&loss.source);
             let is_dropped = loss.part == Part::Dropped && !is_in_config(&loss.source);
-            let is_elsewhere = loss.part == Part::Cluster && loss.stands(0, manifest);
+            let is_elsewhere = loss.part == Part::Cluster && loss.stands(0, &census, manifest);
             is_failed
                 || is_dropped
                 || is_elsewhere
-                || left(loss).is_some_and(|left| loss.stands(*left, manifest))
+                || left(loss).is_some_and(|left| loss.stands(*left, &census, manifest))
         };
         let over = self.notes.losses.extract_if(.., |loss| !stands(loss));
         let over: Vec<(String, String)> = over.map(|loss| loss.key()).collect();
@@ -236,16 +246,16 @@ impl Watch {
 
     /// Looks whether a source is the cluster that it was: a kubeconfig leads to another one as soon as somebody
     /// chooses another context in it. That one is not compared with the first.
-    fn look_where(&mut self, point: u64, now: u64, census: &Census, manifest: &Manifest) {
+    fn look_where(&mut self, point: u64, now: u64, census: &Census) {
         let sources = census.counts.keys().filter(|(_, part)| *part == Part::Whole);
         for (source, _) in sources.filter(|(source, _)| !census.failed.contains(source)) {
-            let Some(cluster) = census::cluster(manifest, source) else { continue };
+            let Some(cluster) = census.clusters.get(source) else { continue };
             let before = self.notes.clusters.insert(source.clone(), cluster.clone());
-            let Some(before) = before.filter(|before| *before != cluster) else { continue };
+            let Some(before) = before.filter(|before| before != cluster) else { continue };
             let whole = (source.clone(), Part::Whole);
             let last = self.seen.get(&whole).and_then(|seen| seen.last().copied());
             let is_back = |loss: &Loss| {
-                loss.source == *source && loss.part == Part::Cluster && loss.gone.contains(&cluster)
+                loss.source == *source && loss.part == Part::Cluster && loss.gone.contains(cluster)
             };
             if !self.notes.losses.iter().any(is_back) {
                 let before_it = Held { point: point.saturating_sub(1), at_millis: now, items: 1 };

@@ -45,13 +45,19 @@ fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
     }
 }
 
+/// Whose source `conf` may have objects, and say which cluster it is.
+fn watch_of_cluster() -> Watch {
+    let kinds = [("conf".to_owned(), &crate::kubernetes::KIND)].into();
+    Watch { kinds, ..Watch::default() }
+}
+
 fn cluster(number: u8) -> Piece {
     Piece::Blob { id: BlobId::from_bytes([number; 32]), plain_len: 1, location: Location::Key }
 }
 
 #[test]
 fn emptied_is_no_source_whose_content_could_not_be_read() {
-    let mut watch = Watch::default();
+    let mut watch = watch_of_cluster();
     let mut kinds = Vec::new();
     for (number, state) in
         (1..).zip([ProofState::Unproved("1 incomplete".to_owned()), ProofState::Proved])
@@ -66,7 +72,7 @@ fn emptied_is_no_source_whose_content_could_not_be_read() {
 
 /// What stands after points with these contents, a minute after each other: kind and message.
 fn told(points: &[Vec<&str>]) -> Vec<(String, String)> {
-    let mut watch = Watch::default();
+    let mut watch = watch_of_cluster();
     for (number, paths) in (1..).zip(points) {
         let id = BundleId::of(&[number]);
         let number = u64::from(number);
@@ -144,7 +150,7 @@ fn emptied_is_no_cluster_that_another_takes_the_place_of() {
     assert_eq!(told(&[first.clone(), second.clone(), second.clone()]), [OTHER]);
     assert!(told(&[first.clone(), second.clone(), first.clone()]).is_empty());
     // Whoever says that it was meant has that one from then on.
-    let mut watch = Watch::default();
+    let mut watch = watch_of_cluster();
     let look = |watch: &mut Watch, number: u8, paths: &[&str]| {
         let point = manifest(u64::from(number), "conf", paths);
         watch.look(
@@ -167,7 +173,7 @@ fn emptied_is_no_cluster_that_another_takes_the_place_of() {
     assert_eq!(watch.untold().len(), 1);
 
     // Keys that were lost and made anew have another name for the same cluster.
-    let mut watch = Watch::default();
+    let mut watch = watch_of_cluster();
     watch.know_by(1);
     look(&mut watch, 1, &[two, "core/ConfigMap/shop/a"]);
     watch.know_by(2);
@@ -238,12 +244,12 @@ fn emptied_sources_are_seen_by_the_next_agent_and_end_by_a_persons_word() {
         let point = manifest(number.into(), "conf", paths);
         watch.look(Sequence::new(number.into()), BundleId::of(&[number]), &point, 0);
     };
-    let mut watch = Watch::load(temp.path());
+    let mut watch = Watch::load(temp.path(), &[]);
     look(&mut watch, 1, &["x", "y"]);
     let notes = serde_json::to_vec(&watch.notes).unwrap();
     std::fs::write(temp.path().join(FILE), notes).unwrap();
     // It committed the empty point, and did not come to note it.
-    let mut watch = Watch::load(temp.path());
+    let mut watch = Watch::load(temp.path(), &[]);
     look(&mut watch, 2, &[]);
     let found = watch.untold();
     assert_eq!((found.len(), &*found[0].kind), (1, "source-emptied"));
@@ -257,7 +263,7 @@ fn emptied_sources_are_seen_by_the_next_agent_and_end_by_a_persons_word() {
 
 #[test]
 fn emptied_is_said_of_a_source_that_the_config_lost_until_it_is_back() {
-    let mut watch = Watch::default();
+    let mut watch = watch_of_cluster();
     let mut look = |number: u8, source: &str, paths: &[&str]| {
         let point = manifest(number.into(), source, paths);
         watch.look(Sequence::new(number.into()), BundleId::of(&[number]), &point, 0);

@@ -191,7 +191,7 @@ impl Engine {
             .iter()
             .filter_map(|source| Some((source.name.clone(), source.settings.follower(&env)?)));
         let followers = followers.collect();
-        let emptied = Watch::load(&config.state_dir);
+        let emptied = Watch::load(&config.state_dir, &config.sources);
         let tables = Tables::load(&config.state_dir, &config.sources);
         let uploads = Waits::new("upload", env.clock.clone());
         Ok(Self {

@@ -24,6 +24,7 @@ use crate::patterns::{PatternError, Patterns};
 pub(crate) type Parts<'i> = BTreeMap<&'i [u8], u64>;
 
 /// A kind of source.
+#[derive(Debug)]
 pub(crate) struct Kind {
     /// What `kind` in `agent.toml` says.
     pub(crate) name: &'static str,
@@ -42,6 +43,7 @@ pub(crate) struct Kind {
 }
 
 /// Items that only one kind of source has.
+#[derive(Debug)]
 pub(crate) struct Items {
     /// What they are in a manifest, which does not say of which kind a source is.
     pub(crate) kind: ItemKind,
@@ -178,6 +180,8 @@ pub(crate) struct Opening<'a> {
 pub struct SourceConfig {
     /// Label in manifests, findings and restores; the kind by default.
     pub name: String,
+    /// `None`: of none that `agent.toml` can name.
+    pub(crate) kind: Option<&'static Kind>,
     pub(crate) settings: Arc<dyn Settings>,
 }
 
@@ -185,7 +189,7 @@ impl SourceConfig {
     /// A source that whoever runs an agent as a library has opened already. No `agent.toml` can name one.
     #[must_use]
     pub fn of_open(source: Arc<dyn Source>) -> Self {
-        Self { name: source.name().to_owned(), settings: Arc::new(Open(source)) }
+        Self { name: source.name().to_owned(), kind: None, settings: Arc::new(Open(source)) }
     }
 
     /// Its settings, if they are of this kind.

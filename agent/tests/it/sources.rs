@@ -76,3 +76,15 @@ async fn invariant_b4_a_source_out_of_reach_keeps_what_it_had_and_the_others_go_
     tree::assert_equal(&vault, &copy.join("vault"));
     assert!(story.fleet.lock().findings.is_empty());
 }
+
+/// It is the name of the item that tells which cluster a Kubernetes source is.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_called_cluster_json_is_a_file_like_any_other() {
+    let mut story = Story::with_keys(&[]).await;
+    for content in ["one", "two", "three"] {
+        tree::write(&story.source(), "cluster.json", content.as_bytes());
+        story.backup().await;
+        let findings: Vec<_> = story.fleet.lock().findings.keys().cloned().collect();
+        assert_eq!(findings, [], "{content}");
+    }
+}

@@ -7,7 +7,7 @@ use bundle::{Item, ItemKind, Location, Manifest, Piece, ProofState};
 use serde::{Deserialize, Serialize};
 
 use crate::shown;
-use crate::sources::{KINDS, Kind, above};
+use crate::sources::{Kind, above};
 
 /// Where there are more, what each holds is not followed.
 const PARTS_MAX: usize = 1000;
@@ -15,6 +15,9 @@ const PARTS_MAX: usize = 1000;
 const LARGEST_MAX: usize = 16;
 /// A file that keeps less than one in so many of its bytes has next to nothing: a packed dump of nothing has some.
 const NEXT_TO_NOTHING: u64 = 100;
+
+/// Of sources, by their names. A manifest does not say it, and a file may be called as anything that a kind has.
+pub(super) type Kinds = BTreeMap<String, &'static Kind>;
 
 /// Something of a source that can be emptied.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -66,6 +69,8 @@ pub(crate) struct Census {
     pub(super) failed: BTreeSet<String>,
     /// Sources that have something which could not be read.
     pub(super) partial: BTreeSet<String>,
+    /// Which cluster each source is, if it is one: other ones have another name for it, which nobody else can read.
+    pub(super) clusters: BTreeMap<String, Vec<u8>>,
     /// Keys, by source and path.
     keys: BTreeSet<(String, Vec<u8>)>,
     /// What each source has the most bytes in, with their number: where that is little, all that it has.
@@ -73,7 +78,7 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    pub(crate) fn of(manifest: &Manifest) -> Self {
+    pub(super) fn of(manifest: &Manifest, kinds: &Kinds) -> Self {
         let mut census = Self::default();
         for proof in &manifest.proofs {
             let source = &proof.source;
@@ -83,9 +88,17 @@ impl Census {
                 ProofState::Proved => {}
             }
             let items = of_source(manifest, source);
+            let kind = kinds.get(source);
+            let identity = kind.and_then(|kind| kind.identity);
+            let cluster = identity.and_then(|path| find(manifest, source, path));
+            if let Some([Piece::Blob { id, .. }]) = cluster.map(|item| &item.content[..]) {
+                census.clusters.insert(source.clone(), id.as_bytes().to_vec());
+            }
+            // What only tells which of several a source is, is nothing that it holds.
+            let is_content = |item: &&Item| identity != Some(&item.key.path);
             let (mut whole, mut keys, mut bytes) = (0, 0, 0);
             let mut largest = BTreeSet::new();
-            for item in items.iter().filter(|item| holds_something(item)) {
+            for item in items.iter().filter(is_content).filter(|item| holds_something(item)) {
                 whole += 1;
                 // Only files can be hidden by others, at a mount point.
                 if Kind::items_like(item).is_none() {
@@ -105,8 +118,8 @@ impl Census {
             census.counts.insert((source.clone(), Part::Bytes), bytes);
             let largest = largest.into_iter().map(|(size, path)| (size, path.to_vec()));
             census.largest.insert(source.clone(), largest.collect());
-            let parts = KINDS.into_iter().filter_map(|kind| Some((kind.parts?)(items)));
-            let parts = parts.filter(|all| all.len() <= PARTS_MAX).flatten();
+            let parts = kind.and_then(|kind| Some((kind.parts?)(items)));
+            let parts = parts.filter(|all| all.len() <= PARTS_MAX).unwrap_or_default();
             let tops = directories(items).into_iter().chain(parts);
             let tops = tops.map(|(top, size)| ((source.clone(), Part::Top(top.to_vec())), size));
             census.counts.extend(tops);
@@ -151,15 +164,6 @@ impl Census {
     }
 }
 
-/// Which cluster a source is: other ones have another name for it, which nobody else can read.
-pub(super) fn cluster(manifest: &Manifest, source: &str) -> Option<Vec<u8>> {
-    let mut told = KINDS.into_iter().filter_map(|kind| find(manifest, source, kind.identity?));
-    match told.find(|item| item.kind == ItemKind::File)?.content[..] {
-        [Piece::Blob { id, .. }] => Some(id.as_bytes().to_vec()),
-        _ => None,
-    }
-}
-
 /// Its items, which are sorted by source.
 fn of_source<'m>(manifest: &'m Manifest, source: &str) -> &'m [Item] {
     let items = &manifest.items[..];
@@ -195,14 +199,9 @@ fn directories(items: &[Item]) -> BTreeMap<&[u8], u64> {
 fn holds_something(item: &Item) -> bool {
     match item.kind {
         ItemKind::Directory => false,
-        ItemKind::File => item.size > 0 && !is_identity(&item.key.path),
+        ItemKind::File => item.size > 0,
         _ => true,
     }
-}
-
-/// Whether an item only tells which of several its source is.
-fn is_identity(path: &[u8]) -> bool {
-    KINDS.iter().any(|kind| kind.identity == Some(path))
 }
 
 fn is_key(item: &Item) -> bool {

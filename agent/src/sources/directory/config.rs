@@ -38,7 +38,7 @@ impl DirectoryConfig {
     /// As a source with this label.
     #[must_use]
     pub fn named(self, name: &str) -> SourceConfig {
-        SourceConfig { name: name.to_owned(), settings: Arc::new(self) }
+        SourceConfig { name: name.to_owned(), kind: Some(&KIND), settings: Arc::new(self) }
     }
 }
 
