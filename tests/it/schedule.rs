@@ -15,11 +15,20 @@ use tests::{Answer, Fleet, RawCluster, S3, Settings, until};
 
 use tests::points::noise;
 
-async fn fleet_with(section: &str) -> Fleet {
-    let mut fleet = Fleet::prepare(Settings::default()).await;
+const BEGAN: &str = "scheduled_snapshot_began";
+const SAVED: &str = "scheduled_snapshot_saved";
+const FAILED: &str = "scheduled_snapshot_failed";
+
+async fn prepared(section: &str) -> Fleet {
+    let fleet = Fleet::prepare(Settings::default()).await;
     for id in tests::fleet::NODES {
         fleet.node(id).edit_config("[limits]", &format!("[snapshots]\n{section}[limits]"));
     }
+    fleet
+}
+
+async fn fleet_with(section: &str) -> Fleet {
+    let mut fleet = prepared(section).await;
     fleet.start_all();
     fleet.ready().await;
     fleet
@@ -210,31 +219,43 @@ async fn schedule_begins_anew_when_the_leader_did_not_lead_to_the_end() {
     let directory = tempfile::tempdir().expect("a directory");
     let schedule = "schedule = \"*/2 * * * * *\"\ninclude_bundles = true";
     let to = directory.path().display();
-    let mut fleet = fleet_with(&format!("{schedule}\nto = \"file://{to}\"\n")).await;
+    let mut fleet = prepared(&format!("{schedule}\nto = \"file://{to}\"\n")).await;
+    // Followers that stood still would elect another leader, who saves it as any other.
+    let leader = 1;
+    let patient = "[raft]\nelection_timeout_min_ms = 59000\nelection_timeout_max_ms = 60000";
+    for node in Fleet::others(leader) {
+        fleet.node(node).edit_config("[raft]", patient);
+    }
+    fleet.start_all();
+    fleet.ready().await;
+    fleet.lead(leader).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     // Sent for long enough to be caught in the middle.
     let contents = [1, 2].map(|n| Content::file(&format!("file-{n}"), &noise(12 << 20, n)));
-    harbour.backup(&fleet.address(1), &contents).await;
-    let leader = fleet.leader().await;
+    harbour.backup(&fleet.address(leader), &contents).await;
     let log = fleet.node(leader).log();
-    let count = |name: &str| log.named(name).len();
-    // Its followers stand still while it is saved, so that it cannot be sealed.
-    until_so("it begins anew", async || {
-        let before = count("scheduled_snapshot_began");
-        until_so("the next one", async || count("scheduled_snapshot_began") > before).await;
+    // The first of these events from a place in the log on, with its own place.
+    let next = async |from: usize, names: &[&str]| {
+        until(&names.join(" or "), async || {
+            let events = log.events().into_iter().enumerate().skip(from);
+            let mut events = events.map(|(place, event)| (place, event.name().to_owned()));
+            events.find(|(_, name)| names.contains(&name.as_str()))
+        })
+        .await
+    };
+    // Once more where it was sealed before they stood still.
+    until_so("one that was begun anew is saved", async || {
+        let (begin, _) = next(log.events().len(), &[BEGAN]).await;
         for node in Fleet::others(leader) {
             fleet.node_mut(node).pause();
         }
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        let is_caught = next(begin, &["snapshot_not_saved", SAVED]).await.1 != SAVED;
         for node in Fleet::others(leader) {
             fleet.node_mut(node).resume();
         }
-        count("scheduled_snapshot_again") > 0
+        is_caught && next(begin, &[SAVED, FAILED]).await.1 == SAVED
     })
     .await;
-    let last = fleet.status(leader).await.last_snapshot.unwrap_or_default();
-    assert_eq!(last.problem, "");
-    good(&fleet, "and ends well", |row| row.due_ms > last.due_ms).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -248,7 +269,7 @@ async fn schedule_saves_to_a_bucket_and_a_killed_leader_leaves_nothing_that_coun
     let leader = fleet.leader().await;
     until("a snapshot has begun", async || {
         let log = fleet.node(leader).log();
-        log.events().iter().any(|e| e.name() == "scheduled_snapshot_began").then_some(())
+        log.events().iter().any(|e| e.name() == BEGAN).then_some(())
     })
     .await;
     fleet.node_mut(leader).kill();
