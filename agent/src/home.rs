@@ -170,8 +170,17 @@ pub struct Home {
     store_secret: StoreSecret,
     signing: RwLock<Signing>,
     instance: SessionId,
-    /// Held open: closing it gives up the lock.
-    lock: File,
+    lock: Lock,
+}
+
+/// A file that is locked for as long as this lives.
+struct Lock(File);
+
+impl Drop for Lock {
+    /// To close it is not enough: a command that is just being started has a copy of every descriptor.
+    fn drop(&mut self) {
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
 }
 
 /// The signing key in use.
@@ -345,7 +354,7 @@ impl Home {
     /// When the lock file cannot be looked at.
     pub fn place(&self) -> Result<SessionId, HomeError> {
         let path = self.directory.join(LOCK_FILE);
-        let lock = self.lock.metadata().map_err(io("look at", &path))?;
+        let lock = self.lock.0.metadata().map_err(io("look at", &path))?;
         // Where the system does not tell of its start, each process is a place of its own.
         let boot =
             std::fs::read(BOOT_ID).unwrap_or_else(|_| std::process::id().to_be_bytes().to_vec());
@@ -479,7 +488,7 @@ fn load_key<K>(
     parse(&text).map_err(|source| HomeError::Key { path: path.to_owned(), source })
 }
 
-fn take_lock(directory: &Path) -> Result<File, HomeError> {
+fn take_lock(directory: &Path) -> Result<Lock, HomeError> {
     let path = directory.join(LOCK_FILE);
     let lock = OpenOptions::new()
         .create(true)
@@ -489,7 +498,7 @@ fn take_lock(directory: &Path) -> Result<File, HomeError> {
         .open(&path)
         .map_err(io("open the lock file", &path))?;
     match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(lock),
+        Ok(()) => Ok(Lock(lock)),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(HomeError::Locked { path: directory.to_owned() }),
         Err(error) => Err(io("lock", &path)(error.into())),
     }

@@ -198,3 +198,15 @@ fn home_takes_back_what_a_volume_lets_the_group_of_a_pod_do() {
         assert_eq!(mode, 0o700, "{}", path.display());
     }
 }
+
+#[test]
+fn home_is_free_once_it_is_closed_though_a_command_has_a_copy_of_its_lock() {
+    let temp = tempfile::tempdir().unwrap();
+    let (directory, random) = (temp.path().join("state"), &SystemRandom);
+    init(&directory, random).unwrap();
+    let home = Home::open(&directory, random).unwrap();
+    let _copy = home.lock.0.try_clone().unwrap();
+    assert!(matches!(Home::open(&directory, random), Err(HomeError::Locked { .. })));
+    drop(home);
+    Home::open(&directory, random).unwrap();
+}

@@ -274,7 +274,8 @@ async fn restore_waits_for_no_other_into_the_same_target() {
     let error = restore(&story.open(1).await, &options(&to)).await.unwrap_err();
     assert_eq!(error.code(), Code::Busy);
     assert_eq!(std::fs::read_dir(&to).unwrap().count(), 0);
-    drop(other);
+    // Another test may be starting a program, which has a copy of it.
+    other.unlock().unwrap();
     story.restore(1, &to).await;
     tree::assert_equal(&story.source(), &to);
 }

@@ -596,6 +596,8 @@ impl Drop for Tree {
                 let _ = rustix::fs::unlinkat(&parent, &name[..], AtFlags::empty());
             }
         }
+        // A program that is just being started has a copy of the descriptor, and would keep the lock.
+        let _ = rustix::fs::flock(self.root.fd(), FlockOperation::Unlock);
     }
 }
 
