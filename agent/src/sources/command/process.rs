@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::runtime::Handle;
@@ -144,7 +144,13 @@ impl<'t> Process<'t> {
             let from = self.child.stdout.take().ok_or(ErrorKind::NotFound)?;
             return Ok(Box::new(Output { from, limit: self.limit.clone() }));
         };
+        let group = self.traces.state().group;
         self.end()?;
+        // They may be writing still, and nobody hears how they end.
+        if group.is_some_and(|group| test_kill_process_group(group).is_ok()) {
+            self.traces.state().group = group;
+            return Err(Error::other("it ended before what it began: have it wait for that"));
+        }
         // To open a pipe would wait for ever.
         if !path.is_file() {
             return Err(Error::other(format!("it ended well, and wrote no file to {OUTPUT}")));

@@ -55,6 +55,7 @@ fn outputs() {
         // It ends, and what it began goes on; it hangs, and writes or not.
         (&["sh", "-c", "printf abc; sleep 60"], Err(())),
         (&["sh", "-c", "printf abc > {output}; sleep 60"], Err(())),
+        (&["sh", "-c", "printf abc > {output}; sleep 60 &"], Err(())),
         (&["sh", "-c", "exec yes"], Err(())),
     ] {
         let source = source(temp.path(), command);
