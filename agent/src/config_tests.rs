@@ -95,7 +95,7 @@ fn config_problems_name_file_line_key_and_remedy() {
         (swap("b.example:7401", "b.example"), "\"b.example\" is no host:port, because its port"),
         (swap("b.example:7401", "https://b.example:7401"), "write HOST:PORT, as in 10.0.0.1:7401"),
         (swap("[\"tmp\"]", "[\"*[\"]"), "sources.exclude: "),
-        (swap("\"directory\"", "\"vault\""), "sources.kind: \"vault\" is unknown"),
+        (swap("\"directory\"", "\"tape\""), "sources.kind: \"tape\" is unknown"),
         (swap("\"state\"", "\"/etc/x/../cluster/\""), "state_dir: it is the source /etc/cluster"),
         (swap("= 5", "= \"fast\""), "/conf/agent.toml:13: invalid type"),
         (

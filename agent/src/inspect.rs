@@ -180,7 +180,7 @@ pub struct ShownItem {
     pub source: String,
     /// Path within the source, with what is not UTF-8 replaced.
     pub path: String,
-    /// file, directory, symlink or other.
+    /// file, directory, symlink, object, record or other.
     pub kind: &'static str,
     /// Bytes of content.
     pub size: u64,
@@ -195,6 +195,9 @@ pub struct ShownItem {
     /// Where a symbolic link leads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_target: Option<String>,
+    /// What a record says of itself, as the versions of a secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub about: Option<String>,
     /// Whether its content is in the key bundle.
     pub secret: bool,
 }
@@ -210,6 +213,7 @@ impl ShownItem {
                 ItemKind::Directory => "directory",
                 ItemKind::Symlink => "symlink",
                 ItemKind::Object => "object",
+                ItemKind::Record => "record",
                 ItemKind::Other(_) => "other",
             },
             size: item.size,
@@ -222,6 +226,7 @@ impl ShownItem {
                 .saturating_mul(1000)
                 .saturating_add(i64::from(item.modified.nanos / 1_000_000)),
             link_target: link.then(|| String::from_utf8_lossy(&item.link_target).into_owned()),
+            about: crate::archives::about(item),
             secret: item
                 .content
                 .iter()

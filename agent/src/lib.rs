@@ -2,6 +2,7 @@
 //! restore, export and the checks of a point. Knows the protocol and the sealed format; never a
 //! coordinator's insides (invariant L1).
 
+pub mod archives;
 mod attendance;
 pub mod backup;
 mod beneath;

@@ -400,7 +400,10 @@ impl Events {
             let waits_for = self.told.as_ref().map(|told| told.1.clone()).unwrap_or_default();
             match event {
                 Ok(event) => {
-                    let event = v1::BackupProgress { waits_for, ..event? };
+                    let mut event = event?;
+                    if event.waits_for.is_empty() {
+                        event.waits_for = waits_for;
+                    }
                     self.last = Some(event.clone());
                     return Some(event);
                 }
@@ -424,6 +427,11 @@ struct Teller {
 }
 
 impl Progress for Teller {
+    fn waits(&self, why: &str) {
+        let (phase, waits_for) = (Phase::Scanning.as_str().to_owned(), why.to_owned());
+        let _ = self.events.try_send(v1::BackupProgress { phase, waits_for, ..Default::default() });
+    }
+
     fn on(&self, event: ProgressEvent) {
         {
             let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);

@@ -202,9 +202,7 @@ impl Patterns {
     pub fn matches_item(&self, path: &[u8], kind: ItemKind) -> bool {
         match kind {
             ItemKind::Directory => self.matches_directory(path),
-            ItemKind::File | ItemKind::Symlink | ItemKind::Object | ItemKind::Other(_) => {
-                self.matches(path)
-            }
+            _ => self.matches(path),
         }
     }
 

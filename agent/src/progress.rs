@@ -78,6 +78,9 @@ impl ProgressEvent {
 pub trait Progress: Send + Sync + 'static {
     /// Something moved on.
     fn on(&self, event: ProgressEvent);
+
+    /// Nothing moves on until a source is ready; the next event ends that.
+    fn waits(&self, _why: &str) {}
 }
 
 /// Nobody listens.

@@ -22,7 +22,7 @@ use crate::progress::{Phase, ProgressEvent};
 
 pub(crate) use choice::path_among;
 pub use choice::{Choice, Filter};
-pub(crate) use contents::contents;
+pub(crate) use contents::{content_of, contents};
 pub use error::RestoreError;
 pub use plan::{Action, Dangling, Difference, LeftOut, Planned, Policy, Totals};
 pub use report::{ItemReport, Kept, Outcome, Report};

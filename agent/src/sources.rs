@@ -3,6 +3,7 @@
 //! keys, bundles or the fleet, and never say that they are complete without having looked.
 
 pub mod command;
+pub mod consul;
 pub mod directory;
 mod follower;
 mod guard;
@@ -12,6 +13,7 @@ pub mod kubernetes;
 mod pieces;
 mod trouble;
 mod unmatched;
+pub mod vault;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -28,11 +30,13 @@ pub(crate) use kind::{Items, Kind, Name, Opening, Said, Settings, Table};
 pub use kind::{SourceConfig, configs_of};
 pub(crate) use pieces::Held;
 pub use pieces::{Cut, PIECE_BYTES, PieceData, Pieces, by_content, evenly};
+pub(crate) use trouble::Extent;
 pub use trouble::{Details, Trouble};
 pub(crate) use unmatched::unmatched;
 
 /// Every kind of source.
-pub(crate) const KINDS: [&Kind; 3] = [&directory::KIND, &kubernetes::KIND, &command::KIND];
+pub(crate) const KINDS: [&Kind; 5] =
+    [&directory::KIND, &kubernetes::KIND, &command::KIND, &vault::KIND, &consul::KIND];
 
 /// Where an entry's content goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -180,13 +184,24 @@ pub struct SourceError {
     source_name: String,
     code: Code,
     words: String,
+    cause: Option<Trouble>,
 }
 
 impl SourceError {
     /// With what is wrong, in words that name the source.
     #[must_use]
     pub fn new(source: &str, code: Code, words: String) -> Self {
-        Self { source_name: source.to_owned(), code, words }
+        Self { source_name: source.to_owned(), code, words, cause: None }
+    }
+
+    /// The same with what people are told beside that it is out of reach.
+    pub(crate) fn because(self, cause: Option<Trouble>) -> Self {
+        Self { cause, ..self }
+    }
+
+    /// What people are told.
+    pub(crate) fn troubles(&self) -> impl Iterator<Item = Trouble> {
+        std::iter::once(Trouble::OUT_OF_REACH).chain(self.cause)
     }
 
     /// It was listed, and then did not answer any more.

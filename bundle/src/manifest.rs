@@ -219,7 +219,10 @@ pub enum ItemKind {
     Symlink,
     /// A Kubernetes object: a sequence of bytes, its JSON in normal form.
     Object,
-    /// A kind that a newer program wrote, by its number, from 5.
+    /// Something within a snapshot that another item of its source holds, as a secret of Vault. It has no
+    /// content: its extended attributes tell of it.
+    Record,
+    /// A kind that a newer program wrote, by its number, from 6.
     Other(u32),
 }
 
@@ -333,12 +336,17 @@ impl Item {
         };
         self.size == other.size
             && self.link_target == other.link_target
+            && (self.kind != ItemKind::Record || self.xattrs == other.xattrs)
             && self.content.iter().map(stored).eq(other.content.iter().map(stored))
     }
 
     /// Whether all but the contents is equal.
     #[must_use]
     pub fn same_metadata(&self, other: &Self) -> bool {
+        if (self.kind, other.kind) == (ItemKind::Record, ItemKind::Record) {
+            // What a record has beside its content is when that changed.
+            return self.modified == other.modified || !self.same_content(other);
+        }
         self.kind == other.kind
             && self.mode == other.mode
             && self.uid == other.uid
@@ -352,7 +360,7 @@ impl Item {
         if !(1..=MAX_SOURCE_BYTES).contains(&self.key.source.len()) {
             return Some("its source's label is empty or too long");
         }
-        if matches!(self.kind, ItemKind::Other(number) if number < 5) {
+        if matches!(self.kind, ItemKind::Other(number) if number < 6) {
             return Some("its kind is not a number of another kind");
         }
         if self.modified.nanos >= 1_000_000_000 {
@@ -364,7 +372,7 @@ impl Item {
         if !self.xattrs.is_sorted_by(|a, b| a.name < b.name) {
             return Some("its extended attributes are out of order");
         }
-        if matches!(self.kind, ItemKind::Directory | ItemKind::Symlink)
+        if matches!(self.kind, ItemKind::Directory | ItemKind::Symlink | ItemKind::Record)
             && !(self.content.is_empty() && self.size == 0)
         {
             return Some("it has contents that its kind cannot have");

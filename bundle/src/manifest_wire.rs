@@ -197,6 +197,7 @@ impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
                 ItemKind::Directory => 2,
                 ItemKind::Symlink => 3,
                 ItemKind::Object => 4,
+                ItemKind::Record => 5,
                 ItemKind::Other(number) => number,
             },
             mode: item.mode,
@@ -387,6 +388,7 @@ impl Head {
             2 => ItemKind::Directory,
             3 => ItemKind::Symlink,
             4 => ItemKind::Object,
+            5 => ItemKind::Record,
             number => ItemKind::Other(number),
         };
         let content = wire.content.into_iter().map(|piece| self.piece(piece));

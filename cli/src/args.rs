@@ -10,8 +10,8 @@ use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueE
 
 use crate::error::CliError;
 use crate::verbs::{
-    agent, audit, backup, cluster, coordinator, explain, finding, fleet, key, node, operator,
-    pending, restore, snapshot, source, status,
+    agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key, node,
+    operator, pending, restore, snapshot, source, status, vault,
 };
 use crate::{dev, exit_codes};
 
@@ -138,6 +138,12 @@ pub enum Command {
     /// Find what a cluster offers to be backed up
     #[command(subcommand)]
     Source(source::Verb),
+    /// Open a snapshot file of Vault with its unseal keys; no fleet and no Vault is needed
+    #[command(subcommand)]
+    Vault(vault::Verb),
+    /// Read a snapshot file of Consul; no fleet and no Consul is needed
+    #[command(subcommand)]
+    Consul(consul::Verb),
     /// Save the coordinators' state to a file, and check such files
     #[command(subcommand)]
     Snapshot(snapshot::Verb),
@@ -216,7 +222,7 @@ fn read(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error> {
     let mut command = without_empty_variables(Cli::command(), &is_empty);
     let matches = command.try_get_matches_from_mut(arguments)?;
     if let Some(("restore", given)) = matches.subcommand()
-        && let Some((one, other)) = restore::kubernetes::contradiction(given)
+        && let Some((one, other)) = restore::targets::contradiction(given)
     {
         let words = format!("the argument '--{one}' cannot be used with '--{other}'");
         return Err(command.error(ErrorKind::ArgumentConflict, words.replace('_', "-")));

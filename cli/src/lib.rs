@@ -72,6 +72,8 @@ async fn verb(cli: Cli, context: &Context) -> Result<()> {
         Command::Backup(verb) => verbs::backup::run(verb, context).await,
         Command::Restore(arguments) => verbs::restore::run(*arguments, context).await,
         Command::Source(verb) => verbs::source::run(verb, context).await,
+        Command::Vault(verb) => verbs::vault::run(verb, context),
+        Command::Consul(verb) => verbs::consul::run(verb, context),
         Command::Snapshot(verb) => verbs::snapshot::run(verb, context).await,
         Command::Finding(verb) => verbs::finding::run(verb, context).await,
         Command::Explain(arguments) => verbs::explain::run(&arguments, context),

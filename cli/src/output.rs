@@ -54,9 +54,23 @@ impl Screen {
     /// # Errors
     /// When standard output cannot be written; quiet when its reader has gone.
     pub fn text(&self, text: &str) -> Result<()> {
-        let text = plain_lines(text);
+        Self::write(plain_lines(text).as_bytes())
+    }
+
+    /// Prints somebody's value: byte for byte into a pipe or a file, and as lines of text on a terminal.
+    ///
+    /// # Errors
+    /// As [`Screen::text`].
+    pub fn value(&self, bytes: &[u8]) -> Result<()> {
+        match std::io::stdout().is_terminal() {
+            true => self.line(String::from_utf8_lossy(bytes).trim_end_matches('\n')),
+            false => Self::write(bytes),
+        }
+    }
+
+    fn write(bytes: &[u8]) -> Result<()> {
         let mut out = std::io::stdout().lock();
-        out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(|error| {
+        out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| {
             if error.kind() == ErrorKind::BrokenPipe {
                 CliError::reader_gone()
             } else {

@@ -16,7 +16,7 @@ use crate::key_files::damaged_share;
 use crate::recovery::{Given, explain};
 
 /// Slips in a row before a person is sent to look at the paper.
-const SLIPS_MAX: u32 = 5;
+pub(crate) const SLIPS_MAX: u32 = 5;
 /// More than all shares of the largest set, with comments.
 const INPUT_BYTES_MAX: usize = 64 * 1024;
 
@@ -45,13 +45,13 @@ pub(crate) fn ask_one() -> Result<Given> {
 
 /// The terminal, echoing nothing until this is dropped: also not what is typed or pasted between
 /// two questions, or before the first one is read.
-struct Unseen {
+pub(crate) struct Unseen {
     terminal: File,
     before: Termios,
 }
 
 impl Unseen {
-    fn begin() -> std::io::Result<Self> {
+    pub(crate) fn begin() -> std::io::Result<Self> {
         let terminal = File::options().read(true).write(true).open("/dev/tty")?;
         let before = tcgetattr(&terminal)?;
         let mut unseen = before.clone();

@@ -2,10 +2,12 @@
 //! packages to do, and what it prints.
 
 pub mod agent;
+mod archive;
 pub mod audit;
 pub mod backup;
 pub mod cluster;
 mod confirm_time;
+pub mod consul;
 pub mod coordinator;
 pub mod explain;
 pub mod finding;
@@ -19,3 +21,4 @@ pub mod restore;
 pub mod snapshot;
 pub mod source;
 pub mod status;
+pub mod vault;

@@ -64,6 +64,22 @@ pub fn export_file(bytes: &[u8]) {
     let _ = RUNTIME.block_on(ExportPointStore::open(file.path(), &Env::system()));
 }
 
+/// A snapshot of Vault or Consul. What is taken for one gives pieces that are one again.
+pub fn archive_file(bytes: &[u8]) {
+    let check = |bytes: Vec<u8>| agent_archive::Snapshot::check(std::sync::Arc::new(bytes));
+    let Ok(snapshot) = check(bytes.to_vec()) else { return };
+    let _ = (snapshot.consul(&mut drop), snapshot.vault(None));
+    let mut pieces = snapshot.pieces().expect("it was read once");
+    let again = std::iter::from_fn(|| pieces.piece().expect("it was read once"));
+    let again = check(again.flat_map(|piece| piece.to_vec()).collect());
+    assert_eq!(again.expect("whole").records, snapshot.records);
+}
+
+/// A file that somebody gives as Vault's unseal keys.
+pub fn unseal_keys(bytes: &[u8]) {
+    let _ = agent_archive::vault::Keys::default().add_file("keys", bytes);
+}
+
 /// A call to a coordinator that runs.
 pub fn grpc_message(bytes: &[u8]) {
     grpc::call(bytes);
@@ -127,6 +143,8 @@ mod tests {
     fn fuzz_frozen_files_and_what_is_near_them() {
         give(super::snapshot_file, &files("coordinator/tests/fixtures"));
         give(super::export_file, &files("agent/tests/fixtures"));
+        give(super::archive_file, &files("agent/archive/tests/fixtures/consul"));
+        give(super::unseal_keys, &[format!("Unseal Key 1: {}\n", "ab".repeat(33)).into_bytes()]);
         let lines = files("coordinator/core/tests/fixtures/v1");
         let lines = lines.iter().flat_map(|file| file.split(|byte| *byte == b'\n'));
         let rows: Vec<Vec<u8>> = lines

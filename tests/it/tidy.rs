@@ -32,7 +32,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .collect()
 }
 
-const OURS: [&str; 10] = [
+const OURS: [&str; 11] = [
     "proto",
     "proto-types",
     "bundle",
@@ -40,6 +40,7 @@ const OURS: [&str; 10] = [
     "coordinator",
     "coordinator-core",
     "agent",
+    "agent-archive",
     "strongroom",
     "tests",
     "benches",
@@ -48,9 +49,13 @@ const OURS: [&str; 10] = [
 #[test]
 fn invariant_l1_edges_between_packages_point_down_only() {
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
-        ("strongroom", &["coordinator", "agent", "bundle", "proto", "proto-types"][..]),
+        (
+            "strongroom",
+            &["coordinator", "agent", "agent-archive", "bundle", "proto", "proto-types"][..],
+        ),
         ("coordinator", &["coordinator-core", "storage", "proto", "proto-types"][..]),
-        ("agent", &["bundle", "proto", "proto-types"][..]),
+        ("agent", &["agent-archive", "bundle", "proto", "proto-types"][..]),
+        ("agent-archive", &["proto-types"][..]),
         ("coordinator-core", &["proto-types"][..]),
         ("bundle", &["proto-types"][..]),
         ("storage", &["proto-types"][..]),
@@ -73,23 +78,23 @@ fn invariant_l1_edges_between_packages_point_down_only() {
 #[test]
 fn invariant_l1_libraries_stay_behind_their_doors() {
     let doors: [(&str, &[&str]); 19] = [
-        // The one way to an object store; reqwest is there to choose its TLS.
+        // The one way to an object store. There reqwest chooses its TLS; the agent asks Vault and Consul by it.
         ("object_store", &["storage"]),
-        ("reqwest", &["storage"]),
+        ("reqwest", &["storage", "agent"]),
         ("croner", &["proto"]),
         // A cluster's API is the agent's to know.
         ("kube", &["agent"]),
         ("k8s-openapi", &["agent"]),
         ("openraft", &["coordinator", "storage"]),
         ("sled", &["storage", "agent"]),
-        ("aes-gcm", &["bundle"]),
+        ("aes-gcm", &["bundle", "agent-archive"]),
         ("hkdf", &["bundle"]),
         // One SHA-256 for what is stored; another, which wipes itself, for what is secret.
         ("ring", &["proto-types"]),
-        ("sha2", &["bundle", "agent"]),
+        ("sha2", &["bundle", "agent", "agent-archive"]),
         ("hpke", &["bundle"]),
         // Splitting the recovery key, the text of a share, and asking for one unseen.
-        ("vsss-rs", &["bundle"]),
+        ("vsss-rs", &["bundle", "agent-archive"]),
         ("bech32", &["bundle"]),
         ("rpassword", &["strongroom"]),
         ("tonic", &["proto", "coordinator", "agent", "strongroom"]),
@@ -111,7 +116,7 @@ fn invariant_l1_libraries_stay_behind_their_doors() {
     }
     // The thinking part cannot do I/O.
     for library in ["tokio", "tonic", "rustix", "tempfile", "getrandom", "tracing", "metrics"] {
-        for package in ["coordinator-core", "bundle"] {
+        for package in ["coordinator-core", "bundle", "agent-archive"] {
             assert!(!dependencies[package].contains(library), "{package} must not know {library}");
         }
     }
@@ -152,6 +157,8 @@ fn tidy_a_kind_of_source_is_known_to_its_folder_and_to_the_lists() {
         // Options and verbs that are for Kubernetes alone.
         "cli/src/verbs/restore/kubernetes.rs",
         "cli/src/verbs/agent/rbac.rs",
+        // Verbs on snapshot files of Consul.
+        "cli/src/verbs/consul.rs",
         // What is printed of an item, and the config of the example.
         "agent/src/inspect.rs",
         "cli/src/dev/",

@@ -34,7 +34,10 @@ pub struct Done {
 /// What is set for the tests themselves is not for the programs they run.
 pub fn forget_settings(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("STRONGROOM_") {
+        if ["STRONGROOM_", "VAULT_", "CONSUL_"]
+            .iter()
+            .any(|of| name.to_string_lossy().starts_with(of))
+        {
             command.env_remove(name);
         }
     }
@@ -148,7 +151,6 @@ impl Done {
     ///
     /// # Panics
     /// When it did not.
-    #[must_use]
     #[track_caller]
     pub fn success(self) -> Self {
         assert_eq!(self.exit, 0, "failed: {}{}", self.stderr, self.stdout);

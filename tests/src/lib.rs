@@ -7,6 +7,7 @@ pub mod binary;
 pub mod canary;
 pub mod cli;
 pub mod client;
+pub mod consul;
 pub mod fleet;
 pub mod founded;
 pub mod gate;
@@ -41,7 +42,9 @@ pub mod sweep;
 pub mod tmpfs;
 pub mod traced;
 pub mod tree;
+pub mod vault;
 pub mod wait;
+pub mod web;
 pub mod webhook;
 
 pub use agent::Agent;

@@ -1,8 +1,8 @@
 //! Programs of Kubernetes that the tests talk to: found or built by `tests/peers/find`, which says in
-//! what order. Nothing stands in for them.
+//! what order; and Vault and Consul, as `tests/peers/servers` installs them. Nothing stands in for them.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
@@ -49,7 +49,27 @@ fn program(name: &'static str) -> Result<PathBuf, String> {
 /// # Errors
 /// In words why it cannot be had here.
 pub fn command(name: &'static str) -> Result<Command, String> {
+    Ok(tied(&program(name)?))
+}
+
+/// The command that runs any program for as long as its standard input is open.
+#[must_use]
+pub fn tied(program: &Path) -> Command {
     let mut command = Command::new(workspace().join("tests/peers/run"));
-    command.arg(program(name)?);
-    Ok(command)
+    command.arg(program);
+    command
+}
+
+/// Where this version of Vault or Consul is.
+///
+/// # Errors
+/// In words what to do where it is not.
+pub fn server(name: &str, version: &str) -> Result<PathBuf, String> {
+    let home = || std::env::home_dir().unwrap_or_default().join(".cache/strongroom-tools");
+    let tools = std::env::var_os("STRONGROOM_TOOLS").map_or_else(home, PathBuf::from);
+    let program = tools.join(format!("{name}-{version}/bin/{name}"));
+    program
+        .exists()
+        .then_some(program)
+        .ok_or(format!("{name} {version} is missing: tests/peers/servers installs it"))
 }

@@ -16,8 +16,25 @@ pub fn kube_prometheus() -> Option<PathBuf> {
     path.is_dir().then_some(path)
 }
 
+/// Real snapshots of `vault` or `consul` with what must come out of them, kept beside the repository.
+///
+/// # Errors
+/// In words that they are not there.
+pub fn data(product: &str) -> Result<PathBuf, String> {
+    let path = workspace().join("../shared/data").join(product);
+    let why =
+        format!("../shared/data/{product} is missing; it ran on agent/archive/tests/fixtures");
+    path.is_dir().then_some(path).ok_or(why)
+}
+
+fn servers() -> Result<(), String> {
+    let vaults = crate::vault::VERSIONS.map(|version| ("vault", version));
+    let mut all = vaults.into_iter().chain([("consul", crate::consul::VERSION)]);
+    all.try_for_each(|(name, version)| crate::peers::server(name, version).map(drop))
+}
+
 /// What some tests need beyond a Linux machine, each there or in words why not.
-pub fn conditions() -> [Result<(), String>; 8] {
+pub fn conditions() -> [Result<(), String>; 10] {
     let here = tempfile::tempdir().expect("a directory can be made");
     [
         kube_prometheus().map(drop).ok_or_else(|| {
@@ -39,6 +56,11 @@ pub fn conditions() -> [Result<(), String>; 8] {
             .map_err(|why| format!("erasure_waits_*, kubernetes_points_too_old_*: {why}")),
         systemd_analyze().map_err(|why| format!("units_are_accepted_*: {why}")),
         crate::prometheus::available().map_err(|why| format!("alerts_*: {why}")),
+        data("vault")
+            .and(data("consul"))
+            .map(drop)
+            .map_err(|why| format!("*_snapshot_files_*: {why}")),
+        servers().map_err(|why| format!("vault_*, consul_*, operations_vault_lost_*: {why}")),
         crate::peers::available().map_err(|why| {
             format!(
                 "kubernetes_*, operations_cluster_lost_*, schedule_of_an_agent_*, \

@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use bundle::{Item, ItemKey, ItemKind, Location, Piece, ProofState};
+use bundle::{Item, ItemKey, ItemKind, Location, Piece};
 use proto_types::BundleId;
 
 use super::changes::{Changes, keep};
 use super::decide::Usage;
+use super::findings::was_read;
 use super::harvest::{self, Harvest};
 use super::previous::Previous;
 use super::seal::SealOutput;
@@ -101,7 +102,7 @@ impl Survey {
     pub(crate) fn as_last(source: &str, previous: &Previous) -> Option<Self> {
         let mut proofs = previous.current.proofs.iter();
         let proof = proofs.find(|proof| proof.source == source)?;
-        let is_known = !previous.is_absent && !matches!(proof.state, ProofState::Failed(_));
+        let is_known = !previous.is_absent && was_read(&proof.state);
         is_known.then(|| Self { is_failed: false, ..Self::of_last(source, Some(previous)) })
     }
 

@@ -39,7 +39,7 @@ use crate::home::Home;
 use crate::opened::check_head;
 use crate::point_store::{Offered, PointInfo};
 use crate::progress::{Phase, Progress, ProgressEvent};
-use crate::sources::{Followers, SeenPoint, SourceError, Trouble};
+use crate::sources::{Followers, SeenPoint};
 use crate::waits::Waits;
 
 /// Backups that follow one at once, while things are renamed under it.
@@ -624,10 +624,7 @@ impl Engine {
             Err(error) => {
                 clear(&spool);
                 if let BackupError::Sources(errors) = &error {
-                    let lost = |error: &SourceError| {
-                        ((error.source_name().to_owned(), Trouble::OUT_OF_REACH), 1)
-                    };
-                    self.report(errors.iter().map(lost).collect()).await;
+                    self.report(findings::of_errors(errors)).await;
                 }
                 return Err(error);
             }

@@ -30,7 +30,11 @@ pub(super) fn proofs(surveys: &[Survey], troubles: &Troubles) -> Vec<Proof> {
         .map(|survey| Proof {
             source: survey.source.clone(),
             state: match findings::unproved(troubles, &survey.source) {
-                Some(reason) if survey.is_failed => ProofState::Failed(reason),
+                Some(reason)
+                    if survey.is_failed || findings::has_failed(troubles, &survey.source) =>
+                {
+                    ProofState::Failed(reason)
+                }
                 Some(reason) => ProofState::Unproved(reason),
                 None => ProofState::Proved,
             },

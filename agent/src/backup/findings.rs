@@ -3,15 +3,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bundle::ProofState;
 use proto::v1;
 use proto_types::Sequence;
 
 use crate::finding_kinds::{AGENT_DISK_FULL, HEAD_ROLLED_BACK, source};
 use crate::findings::{clear, raise};
-use crate::sources::Trouble;
+use crate::sources::{Extent, SourceError, Trouble};
 
 /// The fleet takes so many in one report.
 const REPORT_MAX: usize = 64;
+/// Why a source has failed that could not be read.
+const OUT_OF_REACH: &str = "out of reach";
 
 /// How often each kind of trouble occurred, per source.
 pub(crate) type Troubles = BTreeMap<(String, Trouble), u64>;
@@ -35,6 +38,15 @@ pub(crate) fn count(troubles: &mut Troubles, source: &str, found: &[(Trouble, Ve
     }
 }
 
+/// Those of sources of which nothing can be taken.
+pub(crate) fn of_errors(errors: &[SourceError]) -> Troubles {
+    let of = |error: &'_ SourceError| {
+        let source = error.source_name().to_owned();
+        error.troubles().map(|trouble| ((source.clone(), trouble), 1)).collect::<Vec<_>>()
+    };
+    errors.iter().flat_map(of).collect()
+}
+
 /// The same with their paths, a line each, for the list in the agent's directory.
 pub(crate) fn lines(source: &str, found: &[(Trouble, Vec<u8>)]) -> String {
     let line = |(trouble, path): &(Trouble, Vec<u8>)| {
@@ -47,14 +59,27 @@ pub(crate) fn lines(source: &str, found: &[(Trouble, Vec<u8>)]) -> String {
 pub(crate) fn unproved(troubles: &Troubles, source: &str) -> Option<String> {
     let of = |trouble| troubles.get(&(source.to_owned(), trouble)).copied();
     if of(Trouble::OUT_OF_REACH).is_some() {
-        return Some("out of reach: as the last point has it".to_owned());
+        return Some(format!("{OUT_OF_REACH}: as the last point has it"));
     }
     let reason = |trouble: Trouble| {
         let what = trouble.details().unproved?;
-        of(trouble).map(|count| format!("{count} {what}"))
+        of(trouble).map(|count| match trouble.extent() {
+            Extent::Items => format!("{count} {what}"),
+            Extent::Source | Extent::Failure => what.to_owned(),
+        })
     };
     let reasons: Vec<String> = Trouble::all().filter_map(reason).collect();
     (!reasons.is_empty()).then(|| reasons.join(", "))
+}
+
+/// Whether what was read of a source is known to be of no use as it is.
+pub(crate) fn has_failed(troubles: &Troubles, source: &str) -> bool {
+    troubles.keys().any(|(of, trouble)| of == source && trouble.extent() == Extent::Failure)
+}
+
+/// Whether a point has a source as it was then, and not as the point before had it.
+pub(crate) fn was_read(state: &ProofState) -> bool {
+    !matches!(state, ProofState::Failed(reason) if reason.starts_with(OUT_OF_REACH))
 }
 
 /// All that keeps a point from being whole, by source; empty: it is.
@@ -134,8 +159,7 @@ fn head_rolled_back(RolledBack { acknowledged, offered }: RolledBack) -> v1::Fin
 fn message(trouble: Trouble, count: u64) -> String {
     let [one, several] = trouble.details().words;
     match count {
-        // All of it.
-        _ if trouble == Trouble::OUT_OF_REACH => one.to_owned(),
+        _ if trouble.extent() != Extent::Items => one.to_owned(),
         1 => format!("1 {one}"),
         count => format!("{count} {several}"),
     }

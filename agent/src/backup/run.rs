@@ -153,7 +153,7 @@ impl Run<'_> {
         let config = &self.engine.config;
         let (configs, state_dir) = (config.sources.clone(), config.state_dir.clone());
         let followers = self.request.changes_only.then(|| self.engine.followers.clone());
-        let (started, spool) = (self.started, self.spool.clone());
+        let (started, spool, progress) = (self.started, self.spool.clone(), self.progress.clone());
         let is_partial = self.request.changes_only || self.request.is_sequel;
         let is_known = is_partial && self.engine.reported.is_some();
         let survey = move |config: &SourceConfig| {
@@ -172,6 +172,8 @@ impl Run<'_> {
                     sources: &configs,
                     items: previous.map_or(&[][..], |previous| &previous.current.items),
                     follower: followers.as_ref().and_then(|all| all.get(&config.name).cloned()),
+                    is_partial,
+                    progress: &*progress,
                     started,
                     spool: &spool,
                 },
@@ -195,7 +197,9 @@ impl Run<'_> {
     ) -> Result<Survey, BackupError> {
         let source = error.source_name();
         tracing::warn!(source, code = %error.code(), %error, "a source is out of reach");
-        self.note(troubles, source, &[(Trouble::OUT_OF_REACH, error.to_string().into_bytes())])?;
+        let found: Paths =
+            error.troubles().map(|of| (of, error.to_string().into_bytes())).collect();
+        self.note(troubles, source, &found)?;
         Ok(Survey::of_last(source, previous))
     }
 

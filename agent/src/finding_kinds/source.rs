@@ -4,6 +4,20 @@ proto_types::finding_kinds! {
     /// A source cannot be reached. Points hold what it had when it last could.
     OUT_OF_REACH = "source-out-of-reach", Critical, ByItself,
         "see that it is there, and that the agent's account may open it; the agent's log says what failed";
+    /// A Vault or Consul does not take the agent's token, which has ended or may not take snapshots.
+    TOKEN_REFUSED = "source-token-refused", Critical, ByItself,
+        "give it a token with the policy of docs/vault.md or docs/consul.md, then `strongroom backup now --config \
+         agent.toml`";
+    /// Four snapshots in a row were thrown away: cut short, damaged, stalled, or of a server that did not lead from
+    /// their first byte to their last. Vault sends cut ones with status 200 when its seal does not work.
+    SNAPSHOT_SPOILT = "source-snapshot-spoilt", Critical, ByItself,
+        "the agent's log says what was wrong with each; see the server's log for its seal and for elections, and the \
+         limits of proxies between them";
+    /// A Vault or Consul was waited for, and is sealed or has no leader; or its VaultServer is not `Ready`. Where a
+    /// leader answers all the same, its snapshot is taken.
+    NOT_READY = "source-not-ready", Warning, ByItself,
+        "`vault status` or `kubectl describe vaultserver` says why; where none of its servers comes back: \
+         docs/operations/vault-lost.md";
     /// Something in a source could not be read. Points have it as the one before did, if that had it, and
     /// are not proved complete.
     UNREADABLE = "source-unreadable", Critical, ByItself,

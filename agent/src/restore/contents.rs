@@ -17,21 +17,36 @@ pub(crate) async fn contents(
     point: &OpenedPoint,
     places: &[usize],
 ) -> Result<Contents, PointError> {
-    let manifest = point.manifest();
+    let items = &point.manifest().items;
+    of_pieces(point, places.iter().map(|place| (*place, &items[*place].content[..])).collect())
+        .await
+}
+
+/// Pieces that follow each other, of an item that is too large to be held.
+pub(crate) async fn content_of(
+    point: &OpenedPoint,
+    pieces: &[Piece],
+) -> Result<Zeroizing<Vec<u8>>, PointError> {
+    Ok(of_pieces(point, vec![(0, pieces)]).await?.remove(&0).unwrap_or_default())
+}
+
+async fn of_pieces(
+    point: &OpenedPoint,
+    all: Vec<(usize, &[Piece])>,
+) -> Result<Contents, PointError> {
     let mut wanted = Vec::new();
     let mut contents = Contents::new();
-    for place in places {
-        let item = &manifest.items[*place];
+    for (place, pieces) in all {
         // One blob becomes the content as it is; of several, each has its place in it.
-        let length = match item.content.as_slice() {
+        let length = match pieces {
             [piece] if piece.config_blob().is_some() => 0,
-            _ => usize::try_from(item.size).unwrap_or(0),
+            _ => usize::try_from(pieces.iter().map(Piece::plain_len).sum::<u64>()).unwrap_or(0),
         };
         let mut bytes = Zeroizing::new(vec![0; length]);
         let mut offset = 0_usize;
-        for piece in &item.content {
+        for piece in pieces {
             if let Some((bundle, blob)) = piece.config_blob() {
-                wanted.push((bundle, blob, (*place, offset)));
+                wanted.push((bundle, blob, (place, offset)));
             } else if let Piece::Blob { id, .. } = piece {
                 let secret = point.secret(id)?;
                 if let Some(part) = bytes.get_mut(offset..offset + secret.len()) {
@@ -40,7 +55,7 @@ pub(crate) async fn contents(
             }
             offset += usize::try_from(piece.plain_len()).unwrap_or(0);
         }
-        contents.insert(*place, bytes);
+        contents.insert(place, bytes);
     }
     let contents = Arc::new(Mutex::new(contents));
     let filling = contents.clone();

@@ -456,7 +456,7 @@ impl DirectorySource {
                 let (target, stat) = self.link(entry)?;
                 Ok((self.whole(&stat, target, Ok(Vec::new())), stat))
             }
-            ItemKind::File | ItemKind::Object | ItemKind::Other(_) => {
+            ItemKind::File | ItemKind::Object | ItemKind::Record | ItemKind::Other(_) => {
                 let file = self.root.file(&entry.path).map_err(|error| match error {
                     // A link now where a file was listed: the file is gone.
                     rustix::io::Errno::LOOP => ReadError::Vanished,

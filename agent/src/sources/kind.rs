@@ -19,6 +19,7 @@ use toml::de::{DeValue, Error, ValueDeserializer};
 use super::{Follower, Guard, KINDS, Source, SourceError, Trouble, Watch};
 use crate::kubernetes::SecretPlace;
 use crate::patterns::{PatternError, Patterns};
+use crate::progress::Progress;
 
 /// Names of parts, with how many items each has.
 pub(crate) type Parts<'i> = BTreeMap<&'i [u8], u64>;
@@ -153,6 +154,11 @@ pub(crate) trait Settings: Any + Debug + Send + Sync {
         false
     }
 
+    /// A Secret of a cluster that holds keys which its data needs: whoever backs that up takes it for a key. Blocking.
+    fn key_secret(&self, _opening: &Opening<'_>) -> Option<SecretPlace> {
+        None
+    }
+
     /// What is watched over beside its backups. Blocking.
     fn guards(&self, _watch: &Watch<'_>) -> Vec<Box<dyn Guard>> {
         Vec::new()
@@ -169,6 +175,10 @@ pub(crate) struct Opening<'a> {
     pub(crate) items: &'a [Item],
     /// What hears of its changes, in a backup that is made because of them.
     pub(crate) follower: Option<Arc<dyn Follower>>,
+    /// Whether the backup is made for a change, and not for everything.
+    pub(crate) is_partial: bool,
+    /// Who watches the backup.
+    pub(crate) progress: &'a dyn Progress,
     /// When the backup began.
     pub(crate) started: LogTime,
     /// Where a source may write for as long as it is read.

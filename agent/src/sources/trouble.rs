@@ -11,7 +11,18 @@ use crate::finding_kinds::source as finding;
 
 /// A trouble by its finding.
 #[derive(Debug, Clone, Copy)]
-pub struct Trouble(&'static Details);
+pub struct Trouble(&'static Details, Extent);
+
+/// What a trouble is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// Items, which are counted.
+    Items,
+    /// The source as a whole.
+    Source,
+    /// The same, and what was read of it is known to be of no use as it is.
+    Failure,
+}
 
 /// What is to be said of a trouble, and what follows from it.
 #[derive(Debug)]
@@ -26,14 +37,43 @@ pub struct Details {
     pub is_there: bool,
 }
 
+impl Details {
+    /// Of a source as a whole.
+    pub(crate) const fn of_source(
+        finding: &'static FindingKind,
+        words: &'static str,
+        unproved: Option<&'static str>,
+    ) -> Self {
+        Self { finding, words: [words; 2], unproved, is_there: false }
+    }
+}
+
 impl Trouble {
     /// Nothing of the source can be taken.
-    pub const OUT_OF_REACH: Self = Self::new(&Details {
+    pub const OUT_OF_REACH: Self = Self::of_source(&Details {
         finding: &finding::OUT_OF_REACH,
         words: ["the source cannot be reached: points hold what it had when it last could"; 2],
         unproved: None,
         is_there: true,
     });
+    /// Its server runs and cannot give a snapshot.
+    pub const NOT_READY: Self = Self::of_source(&Details::of_source(
+        &finding::NOT_READY,
+        "the source was waited for and is not ready: sealed, without a leader, or so its operator says",
+        None,
+    ));
+    /// Its server does not take the token.
+    pub const TOKEN_REFUSED: Self = Self::of_source(&Details::of_source(
+        &finding::TOKEN_REFUSED,
+        "the source refuses the agent's token: it has ended, or may not take snapshots",
+        None,
+    ));
+    /// No snapshot of it counted.
+    pub const SNAPSHOT_SPOILT: Self = Self::of_source(&Details::of_source(
+        &finding::SNAPSHOT_SPOILT,
+        "each snapshot of the source was thrown away: it was not whole, or not of the leader",
+        None,
+    ));
     /// It could not be read.
     pub const UNREADABLE: Self = Self::new(&Details {
         finding: &finding::UNREADABLE,
@@ -98,8 +138,11 @@ impl Trouble {
     });
 
     /// Those that any source may have.
-    const COMMON: [Self; 7] = [
+    const COMMON: [Self; 10] = [
         Self::OUT_OF_REACH,
+        Self::NOT_READY,
+        Self::TOKEN_REFUSED,
+        Self::SNAPSHOT_SPOILT,
         Self::UNREADABLE,
         Self::INCOMPLETE,
         Self::CHANGED_WHILE_READ,
@@ -110,7 +153,21 @@ impl Trouble {
 
     /// One of a kind of source.
     pub(crate) const fn new(details: &'static Details) -> Self {
-        Self(details)
+        Self(details, Extent::Items)
+    }
+
+    /// One of a source as a whole.
+    pub(crate) const fn of_source(details: &'static Details) -> Self {
+        Self(details, Extent::Source)
+    }
+
+    /// One by which a source has failed, although it was read.
+    pub(crate) const fn failure(details: &'static Details) -> Self {
+        Self(details, Extent::Failure)
+    }
+
+    pub(crate) const fn extent(self) -> Extent {
+        self.1
     }
 
     /// All there are.

@@ -314,7 +314,7 @@ fn any_item() -> impl Strategy<Value = Item> {
         Just(ItemKind::Directory),
         Just(ItemKind::Symlink),
         Just(ItemKind::Object),
-        (5..u32::MAX).prop_map(ItemKind::Other)
+        (6..u32::MAX).prop_map(ItemKind::Other)
     ];
     (
         ("[a-c]{1,2}", bytes(8), kind),

@@ -2,11 +2,14 @@
 //! exported file, to every target that is named. The plan is made and shown before anything is touched
 //! (invariant P1).
 
-pub(crate) mod kubernetes;
+mod consul;
+mod kubernetes;
 mod missing;
 mod newest;
 mod point;
+mod server;
 pub(crate) mod targets;
+mod vault;
 mod verdict;
 
 use std::path::PathBuf;
@@ -20,9 +23,11 @@ use agent::restore::{
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
+use self::consul::ConsulArgs;
 use self::kubernetes::KubernetesArgs;
 use self::missing::{check_source, dangling, explained, idle, unmet};
 use self::point::{asked_at, describe_point, find, not_proved};
+use self::vault::VaultArgs;
 use super::opening::{KeyArgs, PointKey, TrustView, require_whole};
 use crate::context::Context;
 use crate::error::{CliError, Result};
@@ -48,8 +53,8 @@ pub struct RestoreArgs {
     /// Restore what is whole of a damaged file, and name what is not
     #[arg(long)]
     pub partial: bool,
-    /// Directory to restore into; made if it is not there. With --to-kubernetes it gets all that is no object
-    #[arg(long, value_name = "DIR", required_unless_present = "to_kubernetes")]
+    /// Directory to restore into; made if it is not there. Beside other targets it gets all that is not theirs
+    #[arg(long, value_name = "DIR", required_unless_present_any = targets::OTHERS)]
     pub to: Option<PathBuf>,
     #[command(flatten)]
     kubernetes: KubernetesArgs,
@@ -67,7 +72,7 @@ pub struct RestoreArgs {
     /// What to do where something else is already there
     #[arg(long, value_enum, default_value = "fail", value_name = "POLICY")]
     pub on_conflict: OnConflict,
-    /// Directory for the sealed safety file of what is overwritten [default: beside --to]
+    /// Directory for the sealed safety file of what is overwritten [default: beside --to, else the current one]
     #[arg(long, value_name = "DIR")]
     pub safety_dir: Option<PathBuf>,
     /// Print the whole plan and change nothing
@@ -76,6 +81,10 @@ pub struct RestoreArgs {
     /// Print what would differ, line by line where it is text and no secret, and change nothing
     #[arg(long)]
     pub diff: bool,
+    #[command(flatten)]
+    vault: VaultArgs,
+    #[command(flatten)]
+    consul: ConsulArgs,
 }
 
 impl RestoreArgs {

@@ -55,6 +55,17 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
                 app.source.unwrap_or("-"),
             ]);
         }
-        table.render()
+        let mut text = table.render();
+        for app in &view.applications {
+            if let Some(why) = &app.obstacle {
+                let words = format!(
+                    "# {}/{} cannot be backed up from here: {why}",
+                    app.namespace, app.name
+                );
+                text.push_str(&format!("\n{}\n", agent::shown::plain(&words)));
+            }
+            text.extend(app.config.iter().map(|table| format!("\n# for agent.toml\n{table}")));
+        }
+        text
     })
 }

@@ -65,7 +65,7 @@ impl Part {
 #[derive(Debug, Default)]
 pub(crate) struct Census {
     pub(super) counts: BTreeMap<(String, Part), u64>,
-    /// Sources that could not be reached.
+    /// Sources that could not be reached, or not looked into.
     pub(super) failed: BTreeSet<String>,
     /// Sources that have something which could not be read.
     pub(super) partial: BTreeSet<String>,
@@ -82,12 +82,16 @@ impl Census {
         let mut census = Self::default();
         for proof in &manifest.proofs {
             let source = &proof.source;
+            let items = of_source(manifest, source);
             match proof.state {
+                // What is in it, nobody knows.
+                ProofState::Unproved(_) if is_unopened(items) => {
+                    census.failed.insert(source.clone());
+                }
                 ProofState::Failed(_) => _ = census.failed.insert(source.clone()),
                 ProofState::Unproved(_) => _ = census.partial.insert(source.clone()),
                 ProofState::Proved => {}
             }
-            let items = of_source(manifest, source);
             let kind = kinds.get(source);
             let identity = kind.and_then(|kind| kind.identity);
             let cluster = identity.and_then(|path| find(manifest, source, path));
@@ -170,6 +174,11 @@ fn of_source<'m>(manifest: &'m Manifest, source: &str) -> &'m [Item] {
     let begin = items.partition_point(|item| item.key.source.as_str() < source);
     let end = items.partition_point(|item| item.key.source.as_str() <= source);
     items.get(begin..end).unwrap_or_default()
+}
+
+/// Whether they are a snapshot of which only its root has a record.
+fn is_unopened(items: &[Item]) -> bool {
+    items.iter().filter(|item| item.kind == ItemKind::Record).count() == 1
 }
 
 /// The directories that are there, with how much they hold: those of so many levels from the top that all can be

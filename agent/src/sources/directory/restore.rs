@@ -141,7 +141,7 @@ const fn kind(item: &Item) -> &'static str {
         ItemKind::Directory => "directory",
         ItemKind::Symlink => "symlink",
         ItemKind::Object => "object",
-        ItemKind::Other(_) => "other",
+        ItemKind::Record | ItemKind::Other(_) => "other",
     }
 }
 

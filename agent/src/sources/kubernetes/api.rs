@@ -313,6 +313,23 @@ impl Api {
         answer.map_err(|_| ApiFailure::OutOfReach("no answer in 10 s".to_owned()))?
     }
 
+    /// One object of a namespace, if it is there. `version` is as in `apiVersion`.
+    pub(crate) async fn object<T: DeserializeOwned>(
+        &self,
+        version: &str,
+        plural: &str,
+        [namespace, name]: [&str; 2],
+    ) -> Result<Option<T>, ApiFailure> {
+        let asked = Asked { verb: "get", resource: format!("{plural} ({namespace}/{name})") };
+        let root = if version.contains('/') { "apis" } else { "api" };
+        let url = format!("/{root}/{version}/namespaces/{namespace}/{plural}");
+        let get = || Request::new(url.clone()).get(name, &GetParams::default());
+        match self.soon(async |api| api.ask(&asked, get).await).await {
+            Err(ApiFailure::NotFound) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     /// The cluster's identity: the UID of its `kube-system` namespace.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use super::api::{Api, ApiFailure};
 use super::kinds::Kinds;
 use super::list::{Listed, Lister, Which};
 use super::name::KindName;
+use crate::sources::vault;
 
 /// An application that a cluster offers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -29,6 +30,10 @@ pub struct AppBinding {
     pub secret: String,
     /// Which kind of source would take it: `vault`, `consul`, or nothing this program knows.
     pub source: Option<&'static str>,
+    /// The table for `agent.toml` that backs it up, where one does.
+    pub config: Option<String>,
+    /// Why none does, of a kind that this program knows.
+    pub obstacle: Option<String>,
 }
 
 /// All AppBindings of a cluster; none where it does not know them.
@@ -70,15 +75,32 @@ fn describe(object: &Value) -> AppBinding {
         url
     };
     let kind = text("/spec/type");
+    let source = source(&format!("{kind} {} {}", app.join("/"), text("/spec/parameters/kind")));
+    let (namespace, name) = (text("/metadata/namespace"), text("/metadata/name"));
+    let obstacle =
+        source.filter(|kind| *kind == vault::KIND.name).and_then(|_| vault::obstacle(object));
+    let own = match source {
+        Some(kind) if kind == vault::KIND.name => format!("app_binding = \"{namespace}/{name}\"\n"),
+        _ => format!("address = {address:?}\n# token_file = \"consul.token\"\n"),
+    };
+    // As sources may be called.
+    let label: String = format!("{namespace}-{name}").replace('.', "-").chars().take(63).collect();
+    let table = |kind| {
+        format!("[[sources]]\nkind = {kind:?}\nname = {:?}\n{own}", label.trim_end_matches('-'))
+    };
     AppBinding {
-        source: source(&format!("{kind} {}", app.join("/"))),
-        namespace: text("/metadata/namespace"),
-        name: text("/metadata/name"),
+        source,
+        config: source.filter(|_| obstacle.is_none()).map(table),
+        obstacle,
+        namespace,
+        name,
         kind,
         version: text("/spec/version"),
         app: app.iter().filter(|part| !part.is_empty()).cloned().collect::<Vec<_>>().join("/"),
         address,
-        secret: text("/spec/secret/name"),
+        secret: Some(text("/spec/secret/name"))
+            .filter(|name| !name.is_empty())
+            .unwrap_or_else(|| text("/spec/parameters/backupTokenSecretRef/name")),
     }
 }
 
@@ -116,6 +138,11 @@ mod tests {
                 address: "https://vault.keys.svc:8200".to_owned(),
                 secret: "vault-token".to_owned(),
                 source: Some("vault"),
+                config: Some(
+                    "[[sources]]\nkind = \"vault\"\nname = \"keys-vault\"\napp_binding = \"keys/vault\"\n"
+                        .to_owned()
+                ),
+                obstacle: None,
             }
         );
         let bare = describe(&json!({"metadata": {"name": "x", "namespace": "n"},

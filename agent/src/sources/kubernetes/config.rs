@@ -124,7 +124,11 @@ impl Settings for KubernetesConfig {
         let objects = opening.items.iter().filter(|item| item.key.source == name);
         let known = kinds_of(objects.map(|item| item.key.path.as_slice()));
         let mirror = opening.follower.as_deref().and_then(mirror_of);
-        Ok(Arc::new(KubernetesSource::open(name, self, mirror, known)?))
+        let secrets = opening.sources.iter().filter_map(|other| other.settings.key_secret(opening));
+        let keys = secrets.filter(|secret| secret.connection == self.connection);
+        let keys = keys.map(|secret| format!("core/Secret/{}/{}", secret.namespace, secret.name));
+        let keys = keys.map(String::into_bytes).collect();
+        Ok(Arc::new(KubernetesSource::open(name, self, mirror, known)?.with_keys(keys)))
     }
 
     fn is_followed(&self) -> bool {

@@ -28,6 +28,7 @@ pub struct Account {
     pub store_secret: Option<SecretPlace>,
 }
 
+const RIGHTS: &str = "rbac.authorization.k8s.io";
 const LISTS: [&str; 2] = ["get", "list"];
 const FOLLOWS: [&str; 3] = ["get", "list", "watch"];
 const WRITES: [&str; 4] = ["create", "delete", "patch", "update"];
@@ -140,43 +141,63 @@ pub fn rbac<'a>(
         rules.push(json!({ "apiGroups": ["coordination.k8s.io"], "resources": ["leases"],
             "verbs": ["create"] }));
     }
-    let rights = "rbac.authorization.k8s.io";
-    if account.restores && groups.contains_key(rights) || restored.contains_key(rights) {
+    if account.restores && groups.contains_key(RIGHTS) || restored.contains_key(RIGHTS) {
         // The server lets nobody give rights that they do not have, but by these two verbs.
         rules.push(json!({
             "apiGroups": ["rbac.authorization.k8s.io"],
             "resources": ["clusterroles", "roles"], "verbs": ["bind", "escalate"],
         }));
     }
-    let Account { name, namespace, .. } = account;
-    let api = "rbac.authorization.k8s.io";
-    let subjects = json!([{ "kind": "ServiceAccount", "name": name, "namespace": namespace }]);
+    let name = &account.name;
     let mut objects = vec![
-        json!({ "apiVersion": "v1", "kind": "ServiceAccount",
-            "metadata": { "name": name, "namespace": namespace } }),
-        json!({ "apiVersion": format!("{api}/v1"), "kind": "ClusterRole",
+        account.object(),
+        json!({ "apiVersion": format!("{RIGHTS}/v1"), "kind": "ClusterRole",
             "metadata": { "name": name }, "rules": rules }),
-        json!({ "apiVersion": format!("{api}/v1"), "kind": "ClusterRoleBinding",
+        json!({ "apiVersion": format!("{RIGHTS}/v1"), "kind": "ClusterRoleBinding",
             "metadata": { "name": name },
-            "roleRef": { "apiGroup": api, "kind": "ClusterRole", "name": name },
-            "subjects": subjects }),
+            "roleRef": { "apiGroup": RIGHTS, "kind": "ClusterRole", "name": name },
+            "subjects": account.subjects() }),
     ];
-    if let Some(secret) = &account.store_secret {
-        let metadata = json!({ "name": name, "namespace": secret.namespace });
-        objects.push(
-            json!({ "apiVersion": format!("{api}/v1"), "kind": "Role", "metadata": metadata,
-            "rules": [
-                { "apiGroups": [""], "resources": ["secrets"], "resourceNames": [secret.name],
-                    "verbs": ["get", "update"] },
-                // By its name nothing can be made that is not there yet.
-                { "apiGroups": [""], "resources": ["secrets"], "verbs": ["create"] },
-            ] }),
-        );
-        objects.push(json!({ "apiVersion": format!("{api}/v1"), "kind": "RoleBinding",
-            "metadata": metadata, "subjects": subjects,
-            "roleRef": { "apiGroup": api, "kind": "Role", "name": name } }));
-    }
+    objects.extend(account.for_store_secret());
     objects
+}
+
+impl Account {
+    /// The service account itself.
+    #[must_use]
+    pub fn object(&self) -> Value {
+        json!({ "apiVersion": "v1", "kind": "ServiceAccount",
+            "metadata": { "name": self.name, "namespace": self.namespace } })
+    }
+
+    fn subjects(&self) -> Value {
+        json!([{ "kind": "ServiceAccount", "name": self.name, "namespace": self.namespace }])
+    }
+
+    /// A role in one namespace, and its binding to this account.
+    pub(crate) fn role(&self, name: &str, namespace: &str, rules: &[Value]) -> [Value; 2] {
+        let (version, metadata) =
+            (format!("{RIGHTS}/v1"), json!({ "name": name, "namespace": namespace }));
+        [
+            json!({ "apiVersion": version, "kind": "Role", "metadata": metadata, "rules": rules }),
+            json!({ "apiVersion": version, "kind": "RoleBinding",
+                "metadata": metadata, "subjects": self.subjects(),
+                "roleRef": { "apiGroup": RIGHTS, "kind": "Role", "name": name } }),
+        ]
+    }
+
+    /// What lets it keep its KEK, where that is in a Secret.
+    #[must_use]
+    pub fn for_store_secret(&self) -> Vec<Value> {
+        let Some(secret) = &self.store_secret else { return Vec::new() };
+        let rules = [
+            json!({ "apiGroups": [""], "resources": ["secrets"], "resourceNames": [secret.name],
+                "verbs": ["get", "update"] }),
+            // By its name nothing can be made that is not there yet.
+            json!({ "apiGroups": [""], "resources": ["secrets"], "verbs": ["create"] }),
+        ];
+        self.role(&self.name, &secret.namespace, &rules).to_vec()
+    }
 }
 
 #[cfg(test)]

@@ -42,10 +42,14 @@ pub(crate) struct OwnSecret {
 impl OwnSecret {
     /// Asks the server nothing yet.
     pub(crate) async fn connect(place: &SecretPlace) -> Result<Self, ApiFailure> {
-        let api = Api::connect_agent(&place.connection).await?;
+        Ok(Self::at(Api::connect_agent(&place.connection).await?, place))
+    }
+
+    /// In a cluster that is connected already.
+    pub(crate) fn at(api: Api, place: &SecretPlace) -> Self {
         let url = format!("/api/v1/namespaces/{}/secrets", place.namespace);
         let (connection, api) = (place.connection.clone(), Mutex::new((Instant::now(), api)));
-        Ok(Self { connection, api, url, name: place.name.clone() })
+        Self { connection, api, url, name: place.name.clone() }
     }
 
     /// Connected anew now and then: certificates and tokens of a kubeconfig are renewed in its file.

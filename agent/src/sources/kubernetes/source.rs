@@ -20,8 +20,8 @@ use super::name::{KindName, ObjectName};
 use super::troubles::KIND_VANISHED;
 use super::{KubernetesConfig, Mirror, Policy, ending, managers, normal, runs, volume_snapshot};
 use crate::sources::{
-    End, Entry, Held as HeldBytes, Listing, ReadError, Reading, Source, SourceError, Version,
-    unmatched,
+    End, Entry, Held as HeldBytes, Listing, Place, ReadError, Reading, Source, SourceError,
+    Version, unmatched,
 };
 
 /// Objects are held between listing and sealing up to so many bytes.
@@ -52,6 +52,8 @@ pub struct KubernetesSource {
     /// Kinds that the last point holds.
     known: Vec<KindName>,
     again: tokio::sync::Mutex<Again>,
+    /// Secrets that are keys because another source says so.
+    keys: Vec<Vec<u8>>,
 }
 
 /// A kind whose objects are read again.
@@ -106,7 +108,13 @@ impl KubernetesSource {
             mirror,
             known,
             again: tokio::sync::Mutex::default(),
+            keys: Vec::new(),
         })
+    }
+
+    /// The same, with the objects at these paths among its keys.
+    pub(crate) fn with_keys(self, keys: Vec<Vec<u8>>) -> Self {
+        Self { keys, ..self }
     }
 
     async fn collect(&self) -> Result<Inventory, ApiFailure> {
@@ -297,7 +305,11 @@ impl Source for KubernetesSource {
             let Policy { selection, keys, .. } = &self.config.policy;
             listing.troubles.extend(unmatched(&entries, selection, keys, None));
         }
-        entries.into_iter().for_each(found);
+        for entry in entries {
+            let place =
+                if self.keys.contains(&entry.path) { Place::KeyBundle } else { entry.place };
+            found(Entry { place, ..entry });
+        }
         Ok(listing)
     }
 

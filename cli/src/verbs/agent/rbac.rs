@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use agent::kubernetes::{Account, Api, Connection, Kinds, KubernetesConfig};
 use agent::sources::configs_of;
+use agent::sources::vault::{self, VaultConfig};
 use clap::Args;
 use serde::Serialize;
 
@@ -20,7 +21,7 @@ pub struct RbacArgs {
     /// Another kubeconfig for that question [default: that of the config, or KUBECONFIG]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// The kubernetes source, where there are several
+    /// A source in the cluster that is meant, where there are several clusters
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,
     /// Name of the account, its role and its binding
@@ -41,17 +42,24 @@ struct RbacView {
 
 pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
     let config = agent::config::Config::load(&arguments.config)?;
-    let mut sources = configs_of(&config.sources);
-    let wanted = |(name, _): &(&str, &KubernetesConfig)| {
-        arguments.source.as_ref().is_none_or(|wanted| wanted == *name)
-    };
-    let (_, source) = sources.find(wanted).ok_or_else(|| {
-        CliError::usage("the config has no such source of kind \"kubernetes\"")
+    let is_wanted = |name: &str| arguments.source.as_ref().is_none_or(|wanted| wanted == name);
+    let mut clusters = configs_of::<KubernetesConfig>(&config.sources);
+    let source = clusters.find(|(name, _)| is_wanted(name)).map(|(_, source)| source);
+    let bound =
+        configs_of::<VaultConfig>(&config.sources).filter(|(_, of)| of.app_binding.is_some());
+    let bound: Vec<_> =
+        bound.map(|(name, of)| (name, of, of.connection(&config.sources))).collect();
+    let of_vault = || bound.iter().find(|(name, ..)| is_wanted(name)).map(|(.., of)| of.clone());
+    let own =
+        source.map(|source| source.connection.clone()).or_else(of_vault).ok_or_else(|| {
+            CliError::usage(
+                "the config has no such source of kind \"kubernetes\", nor one with an app_binding",
+            )
             .with_remedy("name one with --source")
-    })?;
+        })?;
     let connection = match &arguments.kubeconfig {
         Some(path) => Connection { kubeconfig: Some(path.clone()), context: None },
-        None if source.connection.kubeconfig.is_some() => source.connection.clone(),
+        None if own.kubeconfig.is_some() => own.clone(),
         // An agent in a pod has none. Whoever asks here is elsewhere, and finds the cluster as `kubectl` does.
         None => {
             let kubeconfig = std::env::var_os("KUBECONFIG").filter(|path| !path.is_empty());
@@ -59,23 +67,21 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
         }
     };
     let api = Api::connect(&connection).await?;
-    let kinds = Kinds::discover(&api).await?;
     let account = Account {
         name: arguments.name,
         namespace: arguments.namespace,
-        follows: source.on_change,
+        follows: source.is_some_and(|source| source.on_change),
         restores: arguments.restore,
-        controllers: source.controllers.clone(),
-        store_secret: config.store_secret.filter(|place| place.connection == source.connection),
+        controllers: source.map(|source| source.controllers.clone()).unwrap_or_default(),
+        store_secret: config.store_secret.filter(|place| place.connection == own),
     };
-    for group in kinds.unread().filter(|group| source.policy.lists(group)) {
-        context.screen.note(&format!(
-            "the server behind {} does not answer: rights for its kinds are missing here; print them \
-             again when it does, or exclude the group",
-            group.group
-        ));
+    let mut objects = match source {
+        Some(source) => of_objects(source, &api, &account, context).await?,
+        None => [vec![account.object()], account.for_store_secret()].concat(),
+    };
+    for (name, vault, _) in bound.iter().filter(|(.., connection)| *connection == own) {
+        objects.extend(vault::rights(name, vault, &api, &account).await?);
     }
-    let objects = agent::kubernetes::rbac(&source.policy, kinds.listable(), &account);
     let mut text = String::new();
     for object in &objects {
         let yaml = serde_saphyr::to_string(object).map_err(|error| {
@@ -84,4 +90,22 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
         text.push_str(&format!("---\n{}\n", yaml.trim_end()));
     }
     context.screen.show(&RbacView { objects }, |_| text)
+}
+
+/// The account, and what lets it read the objects of a source.
+async fn of_objects(
+    source: &KubernetesConfig,
+    api: &Api,
+    account: &Account,
+    context: &Context,
+) -> Result<Vec<serde_json::Value>> {
+    let kinds = Kinds::discover(api).await?;
+    for group in kinds.unread().filter(|group| source.policy.lists(group)) {
+        context.screen.note(&format!(
+            "the server behind {} does not answer: rights for its kinds are missing here; print them \
+             again when it does, or exclude the group",
+            group.group
+        ));
+    }
+    Ok(agent::kubernetes::rbac(&source.policy, kinds.listable(), account))
 }

@@ -150,7 +150,7 @@ fn item_rows(items: &[ShownItem]) -> String {
     for item in items {
         let path = match &item.link_target {
             Some(target) => format!("{} -> {}", shown_path(item), plain(target)),
-            None => shown_path(item),
+            None => shown_path(item) + &about(item),
         };
         let cells = [
             item.source.clone(),
@@ -163,6 +163,11 @@ fn item_rows(items: &[ShownItem]) -> String {
         rows.push(&cells[first..]);
     }
     rows.render()
+}
+
+/// What a record says of itself, to stand behind its path.
+fn about(item: &ShownItem) -> String {
+    item.about.as_ref().map(|about| format!(" ({})", plain(about))).unwrap_or_default()
 }
 
 fn shown_path(item: &ShownItem) -> String {
@@ -204,16 +209,26 @@ pub(super) async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> 
 fn diff_lines(diff: &PointDiff) -> String {
     let mut lines: Vec<(String, String)> = Vec::new();
     for item in &diff.added {
-        lines.push((shown_path(item), format!("+ {} {}", item.kind, shown_path(item))));
+        lines.push((
+            shown_path(item),
+            format!("+ {} {}{}", item.kind, shown_path(item), about(item)),
+        ));
     }
     for item in &diff.removed {
-        lines.push((shown_path(item), format!("- {} {}", item.kind, shown_path(item))));
+        lines.push((
+            shown_path(item),
+            format!("- {} {}{}", item.kind, shown_path(item), about(item)),
+        ));
     }
     for change in &diff.changed {
         let what = match (change.content, change.metadata) {
             (true, true) => "content and attributes",
             (true, false) => "content",
             (false, _) => "attributes",
+        };
+        let what = match (&change.old.about, &change.new.about) {
+            (Some(old), Some(new)) if old != new => plain(&format!("was: {old}; is: {new}")),
+            _ => what.to_owned(),
         };
         let path = shown_path(&change.new);
         lines.push((path.clone(), format!("~ {} {path} ({what})", change.new.kind)));

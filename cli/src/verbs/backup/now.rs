@@ -92,7 +92,7 @@ pub(crate) async fn take(
     let bar = context.screen.byte_bar();
     let (mut point, mut incomplete) = (None, String::new());
     let mut waits = false;
-    while let Some(progress) = stream.message().await.map_err(ApiError::from)? {
+    while let Some(progress) = stream.message().await.map_err(failed)? {
         show(&bar, &progress);
         if waits == progress.waits_for.is_empty() {
             waits = !waits;
@@ -111,6 +111,19 @@ pub(crate) async fn take(
             .with_remedy("see its log; start it again and repeat the backup")
     })?;
     Ok((point, incomplete))
+}
+
+/// No coordinator has to do with a source that does not answer, or refuses its agent.
+fn failed(status: tonic::Status) -> CliError {
+    let error = CliError::from(ApiError::from(status));
+    let is_of_server =
+        matches!(error.code(), Code::Unavailable | Code::PermissionDenied | Code::InvalidConfig);
+    match is_of_server && error.message().starts_with("cannot read the source") {
+        true => {
+            error.with_remedy("mend that at the source; `strongroom finding list` says what helps")
+        }
+        false => error,
+    }
 }
 
 fn show(bar: &ProgressBar, progress: &v1::BackupProgress) {

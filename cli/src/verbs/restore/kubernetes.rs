@@ -8,8 +8,7 @@ use agent::kubernetes::restore::Cluster;
 use agent::kubernetes::{Connection, ObjectFilter, is_category};
 use agent::restore::{Filter, Target};
 use bundle::{Item, ItemKind};
-use clap::parser::ValueSource;
-use clap::{ArgMatches, Args};
+use clap::Args;
 use proto_types::check_cluster_name;
 
 use crate::error::{CliError, Result};
@@ -50,38 +49,23 @@ pub(crate) struct KubernetesArgs {
     pub(super) socket: Option<PathBuf>,
 }
 
-/// Options that only a cluster can honour. Some of them the environment may have set for other verbs: then they
-/// are passed over where they have no use.
-const OF_CLUSTERS: [&str; 5] = ["kubeconfig", "context", "map_namespace", "into_cluster", "socket"];
-
-/// Two options that were typed and contradict each other.
-pub(crate) fn contradiction(given: &ArgMatches) -> Option<(&'static str, &'static str)> {
-    let is_typed = |option: &str| given.value_source(option) == Some(ValueSource::CommandLine);
-    let is_to_cluster = given.get_flag("to_kubernetes");
-    let without_cluster = OF_CLUSTERS.into_iter().filter(|_| !is_to_cluster);
-    let pairs = without_cluster.map(|option| (option, "to"));
-    let mut pairs = pairs.chain([("socket", "from"), ("socket", "into_cluster")]);
-    pairs.find(|(one, other)| is_typed(one) && is_typed(other))
-}
-
-/// The options that bring an item into a cluster, if it is an object. Of one that is there in another state, people
-/// want the old one in its place.
-pub(super) fn options_for(item: &Item, is_other: bool) -> Option<&'static [&'static str]> {
-    let options: &[&str] = match is_other {
-        true => &["--to-kubernetes", "--on-conflict", "overwrite"],
-        false => &["--to-kubernetes"],
-    };
-    (item.kind == ItemKind::Object).then_some(options)
+/// Whether an item is at home in a cluster.
+pub(super) fn is_object(item: &Item) -> bool {
+    item.kind == ItemKind::Object
 }
 
 impl KubernetesArgs {
+    /// How the cluster is reached.
+    pub(super) fn connection(&self) -> Connection {
+        Connection { kubeconfig: self.kubeconfig.clone(), context: self.context.clone() }
+    }
+
     /// The cluster, if one is restored into.
     pub(super) fn target(&self) -> Result<Option<Box<dyn Target>>> {
         if !self.to_kubernetes {
             return Ok(None);
         }
-        let connection =
-            Connection { kubeconfig: self.kubeconfig.clone(), context: self.context.clone() };
+        let connection = self.connection();
         let (namespaces, into_cluster) = (moved(&self.map_namespace)?, self.into_cluster.clone());
         Ok(Some(Box::new(Cluster { connection, namespaces, into_cluster })))
     }

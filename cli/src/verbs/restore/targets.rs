@@ -2,24 +2,59 @@
 
 use std::path::PathBuf;
 
+use agent::archives::is_record_of;
 use agent::restore::Target;
 use agent::sources::directory::restore::Directory;
+use agent_archive::Product;
 use bundle::Item;
+use clap::ArgMatches;
+use clap::parser::ValueSource;
 
 use super::{RestoreArgs, kubernetes};
 use crate::error::Result;
 
+/// The options that name another target than a directory.
+pub(super) const OTHERS: [&str; 3] = ["to_kubernetes", "to_vault", "to_consul"];
+
+/// Options that only some targets can honour. The environment may have set them for other verbs: then they are passed
+/// over where they have no use.
+const OWN: [(&[&str], &[&str]); 2] = [
+    (&["kubeconfig", "context"], &["to_kubernetes", "to_vault"]),
+    (&["map_namespace", "into_cluster", "socket"], &["to_kubernetes"]),
+];
+
 /// The targets that were named, in the order in which they are restored. Files come first: a machine's
-/// certificates and manifests have to be there before a cluster can run on them.
+/// certificates and manifests have to be there before a cluster can run on them. A Vault may keep its data in Consul.
 pub(super) fn named(arguments: &RestoreArgs) -> Result<Vec<Box<dyn Target>>> {
-    let all = [directory(arguments), arguments.kubernetes.target()?];
+    let all = [
+        directory(arguments),
+        arguments.kubernetes.target()?,
+        arguments.consul.target()?,
+        arguments.vault.target(arguments.kubernetes.connection())?,
+    ];
     Ok(all.into_iter().flatten().collect())
 }
 
+/// Two options that were typed and contradict each other.
+pub(crate) fn contradiction(given: &ArgMatches) -> Option<(&'static str, &'static str)> {
+    let is_typed = |option: &str| given.value_source(option) == Some(ValueSource::CommandLine);
+    let target = ["to"].into_iter().chain(OTHERS).find(|target| is_typed(target))?;
+    let useless = OWN.into_iter().filter(|(_, targets)| !targets.iter().any(|of| is_typed(of)));
+    let pairs = useless.flat_map(|(options, _)| options).map(|option| (*option, target));
+    let mut pairs = pairs.chain([("socket", "from"), ("socket", "into_cluster")]);
+    pairs.find(|(one, other)| is_typed(one) && is_typed(other))
+}
+
 /// The options that bring an item back to where it came from; none for what goes into a directory. `is_other`: it
-/// is there in another state.
+/// is there in another state, and people want the old one in its place.
 pub(crate) fn home_of(item: &Item, is_other: bool) -> Option<&'static [&'static str]> {
-    kubernetes::options_for(item, is_other)
+    let options: &[&str] = match item {
+        _ if kubernetes::is_object(item) => &["--to-kubernetes", "--on-conflict", "overwrite"],
+        _ if is_record_of(item, Product::Vault) => &["--to-vault", "--on-conflict", "overwrite"],
+        _ if is_record_of(item, Product::Consul) => &["--to-consul", "--on-conflict", "overwrite"],
+        _ => return None,
+    };
+    Some(if is_other { options } else { &options[..1] })
 }
 
 /// Whether a target is another one than points of this cluster are made of.

@@ -277,7 +277,11 @@ impl Work {
                     self.tell(0);
                 }
                 (
-                    ItemKind::File | ItemKind::Object | ItemKind::Directory | ItemKind::Other(_),
+                    ItemKind::File
+                    | ItemKind::Object
+                    | ItemKind::Directory
+                    | ItemKind::Record
+                    | ItemKind::Other(_),
                     _,
                 ) => {}
             }

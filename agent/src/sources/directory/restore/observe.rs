@@ -304,7 +304,7 @@ pub(crate) fn attribute_changes(
             root.file(path).ok().and_then(|file| attributes_of(file).ok())
         }
         ItemKind::Directory => root.directory(path).ok().and_then(|fd| attributes_of(fd).ok()),
-        ItemKind::Symlink | ItemKind::Other(_) => None,
+        ItemKind::Symlink | ItemKind::Record | ItemKind::Other(_) => None,
     };
     changes.extend(there.iter().flat_map(|there| attributes::changes(there, item, rights)));
     Ok((found, changes))

@@ -172,7 +172,9 @@ pub(crate) fn choose(
 ) -> Result<Vec<Chosen>, RestoreError> {
     let several = manifest.proofs.len() > 1;
     let mut kinds: BTreeMap<Vec<u8>, (usize, ItemKind)> = BTreeMap::new();
-    for (index, item) in manifest.items.iter().enumerate() {
+    // What a record tells of is in another item.
+    let items = manifest.items.iter().enumerate().filter(|(_, item)| item.kind != ItemKind::Record);
+    for (index, item) in items {
         let path = path_among(item, several);
         if !is_safe(&path) || kinds.insert(path, (index, item.kind)).is_some() {
             return Err(DirectoryError::UnsafeItem { index }.into());

@@ -1,0 +1,122 @@
+//! An archive in pieces that end where records do, so that a state of which little changed has few new ones. One
+//! behind the other they are an archive again: the server's own tar, in a gzip that stores and does not compress.
+//! Stored blocks do not depend on what is before them.
+
+use std::io::{BufReader, Read, Take};
+
+use flate2::Crc;
+use zeroize::Zeroizing;
+
+use crate::archive::{Archive, BUFFER, Tar};
+use crate::records::{Record, Records};
+use crate::{Flaw, mark};
+
+/// No piece is longer.
+pub const PIECE_BYTES_MAX: usize = 1 << 20;
+/// Of the tar; the heads of its blocks come on top.
+const CONTENT_MAX: usize = PIECE_BYTES_MAX - 1024;
+const STORED_MAX: usize = u16::MAX as usize;
+/// Deflate, no name, no time, unknown system (RFC 1952).
+const GZIP_HEAD: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+/// An empty stored block that says it is the last (RFC 1951, 3.2.4).
+const LAST_BLOCK: [u8; 5] = [1, 0, 0, 0xff, 0xff];
+
+type Source = Tar<Box<dyn Read + Send>>;
+
+enum Stage {
+    State(Box<Records<BufReader<Take<Source>>>>),
+    /// Only the end of the gzip is left.
+    End,
+    Over,
+}
+
+/// Gives the pieces.
+pub struct Pieces {
+    stage: Stage,
+    /// What ends a piece, and is in none yet.
+    ready: Zeroizing<Vec<u8>>,
+    given: usize,
+    mean: u64,
+    sum: Crc,
+}
+
+/// A point lists every piece of a state that changed, and has every new one: this keeps both small. Where one of
+/// these ends a piece, each smaller one does.
+const fn mean(state_bytes: u64) -> u64 {
+    match state_bytes >> 20 {
+        0..32 => 16 << 10,
+        32..512 => 64 << 10,
+        _ => 256 << 10,
+    }
+}
+
+impl Pieces {
+    pub(crate) fn new(from: Box<dyn Read + Send>, archive: &Archive) -> Result<Self, Flaw> {
+        let mut tar = Tar::of(from)?;
+        let mut ready = Zeroizing::new(Vec::new());
+        let head = tar.by_ref().take(archive.state_at).read_to_end(&mut ready);
+        head.map_err(Flaw::at("before state.bin"))?;
+        let state = BufReader::with_capacity(BUFFER, tar.take(archive.meta.size));
+        let stage = Stage::State(Box::new(Records::new(state)?));
+        Ok(Self { stage, ready, given: 0, mean: mean(archive.meta.size), sum: Crc::new() })
+    }
+
+    /// The next one, `None` at the end.
+    ///
+    /// # Errors
+    /// When the snapshot's bytes cannot be read again.
+    pub fn piece(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, Flaw> {
+        let is_first = matches!(self.stage, Stage::State(_)) && self.given == 0;
+        if self.given == self.ready.len() {
+            self.gather()?;
+        }
+        let left = &self.ready[self.given..];
+        let content = &left[..left.len().min(CONTENT_MAX)];
+        self.given += content.len();
+        let mut piece = Zeroizing::new(Vec::with_capacity(content.len() + 128));
+        if is_first {
+            piece.extend(GZIP_HEAD);
+        }
+        self.sum.update(content);
+        for block in content.chunks(STORED_MAX) {
+            let length = u16::try_from(block.len()).unwrap_or(u16::MAX);
+            piece.push(0);
+            piece.extend([length, !length].map(u16::to_le_bytes).as_flattened());
+            piece.extend_from_slice(block);
+        }
+        if matches!(self.stage, Stage::End) && self.given == self.ready.len() {
+            self.stage = Stage::Over;
+            piece.extend(LAST_BLOCK);
+            piece.extend([self.sum.sum(), self.sum.amount()].map(u32::to_le_bytes).as_flattened());
+        }
+        Ok((!piece.is_empty()).then_some(piece))
+    }
+
+    /// Reads on to the next place where a piece ends.
+    fn gather(&mut self) -> Result<(), Flaw> {
+        self.ready.clear();
+        self.given = 0;
+        let Stage::State(records) = &mut self.stage else { return Ok(()) };
+        while let Some(record) = records.next()? {
+            self.ready.extend_from_slice(&records.raw);
+            let name = match &record {
+                Record::Entry { key, .. } => key.as_bytes(),
+                Record::Key(key) => &key.name,
+                Record::Other(..) | Record::Header => &records.raw,
+            };
+            // By its name, so that a new value moves nothing; and the likelier the longer it is.
+            let [a, b, c, d, ..] = mark(&[name]);
+            let lot = (u64::from(u32::from_be_bytes([a, b, c, d])) * self.mean) >> 32;
+            if lot < records.raw.len() as u64 || self.ready.len() >= 4 * CONTENT_MAX {
+                return Ok(());
+            }
+        }
+        if self.ready.is_empty()
+            && let Stage::State(records) = std::mem::replace(&mut self.stage, Stage::End)
+        {
+            let mut tar = records.into_inner().into_inner().into_inner();
+            tar.read_to_end(&mut self.ready).map_err(Flaw::at("behind state.bin"))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,123 @@
+//! The records of a state, one after the other. Vault writes a length and a protobuf message for each; Consul a header,
+//! and then a byte for the type and a MessagePack value for each.
+
+use std::io::{self, BufRead, Read};
+
+use prost::Message;
+use rmpv::Value;
+use zeroize::Zeroizing;
+
+use crate::consul::Key;
+use crate::{Flaw, Product};
+
+/// Servers take entries of about 1 MiB; Consul keeps in one record all that is on its way in parts.
+const RECORD_BYTES_MAX: u64 = 64 << 20;
+const DEPTH_MAX: usize = 64;
+/// A map of one, and its key.
+const CONSUL_HEADER: &[u8] = b"\x81\xa9LastIndex";
+const CONSUL_KEY: u8 = 2;
+const UNEVEN: Flaw = Flaw::Damaged("state.bin has a record that is none");
+
+#[derive(Message)]
+struct StorageEntry {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(bytes = "vec", tag = "2")]
+    value: Vec<u8>,
+}
+
+/// What a record says.
+pub(crate) enum Record {
+    /// Of Vault's storage.
+    Entry { key: String, value: Vec<u8> },
+    /// Of Consul's keys and values.
+    Key(Key),
+    /// Any other of Consul's, by its type.
+    Other(u8, Value),
+    /// What Consul begins with.
+    Header,
+}
+
+/// Reads records.
+pub(crate) struct Records<R> {
+    from: io::Chain<io::Cursor<Vec<u8>>, R>,
+    pub(crate) product: Product,
+    is_first: bool,
+    /// The bytes of the last one.
+    pub(crate) raw: Zeroizing<Vec<u8>>,
+}
+
+/// Keeps what is read.
+struct Kept<'a, R>(io::Take<&'a mut R>, &'a mut Vec<u8>);
+
+impl<R: Read> Read for Kept<'_, R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let read = self.0.read(into)?;
+        self.1.extend_from_slice(&into[..read]);
+        Ok(read)
+    }
+}
+
+fn failed(error: io::Error) -> Flaw {
+    match error.raw_os_error() {
+        Some(_) => Flaw::Unreadable(error),
+        // Whether the archive ended or the record is wrong, the archive's reader finds out.
+        None => UNEVEN,
+    }
+}
+
+impl<R: BufRead> Records<R> {
+    /// Sees by its first bytes whose state it is.
+    pub(crate) fn new(mut from: R) -> Result<Self, Flaw> {
+        let mut head = Vec::new();
+        from.by_ref().take(CONSUL_HEADER.len() as u64).read_to_end(&mut head).map_err(failed)?;
+        let product = if head == CONSUL_HEADER { Product::Consul } else { Product::Vault };
+        let from = io::Cursor::new(head).chain(from);
+        Ok(Self { from, product, is_first: true, raw: Zeroizing::default() })
+    }
+
+    pub(crate) fn next(&mut self) -> Result<Option<Record>, Flaw> {
+        self.raw.clear();
+        if self.from.fill_buf().map_err(failed)?.is_empty() {
+            return Ok(None);
+        }
+        let is_first = std::mem::take(&mut self.is_first);
+        let mut from = Kept(self.from.by_ref().take(RECORD_BYTES_MAX), &mut self.raw);
+        let record = match self.product {
+            Product::Vault => entry(&mut from)?,
+            Product::Consul if is_first => value(&mut from).map(|_| Record::Header)?,
+            Product::Consul => match (byte(&mut from)?, value(&mut from)?) {
+                (CONSUL_KEY, value) => Record::Key(Key::of(value).ok_or(UNEVEN)?),
+                (kind, value) => Record::Other(kind, value),
+            },
+        };
+        Ok(Some(record))
+    }
+
+    /// What it read from, behind the last record.
+    pub(crate) fn into_inner(self) -> R {
+        self.from.into_inner().1
+    }
+}
+
+fn byte(from: &mut impl Read) -> Result<u8, Flaw> {
+    let mut byte = [0];
+    from.read_exact(&mut byte).map_err(failed)?;
+    Ok(byte[0])
+}
+
+fn value(from: &mut impl Read) -> Result<Value, Flaw> {
+    rmpv::decode::read_value_with_max_depth(from, DEPTH_MAX).map_err(|error| failed(error.into()))
+}
+
+fn entry<R: Read>(from: &mut Kept<'_, R>) -> Result<Record, Flaw> {
+    while byte(from)? & 0x80 != 0 && from.1.len() < 10 {}
+    let length = prost::decode_length_delimiter(&from.1[..]).map_err(|_| UNEVEN)?;
+    let Kept(from, raw) = from;
+    let begin = raw.len();
+    if from.take(length as u64).read_to_end(raw).map_err(failed)? < length {
+        return Err(UNEVEN);
+    }
+    let StorageEntry { key, value } = StorageEntry::decode(&raw[begin..]).map_err(|_| UNEVEN)?;
+    if key.is_empty() { Err(UNEVEN) } else { Ok(Record::Entry { key, value }) }
+}

@@ -1,0 +1,109 @@
+//! The two forms in which Vault seals with AES-256-GCM: what its seal wraps, and the entries behind its barrier.
+
+use std::collections::BTreeMap;
+
+use aes_gcm::aead::AeadInOut;
+use aes_gcm::{Aes256Gcm, KeyInit, Nonce, Tag};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use prost::Message;
+use serde::Deserialize;
+use zeroize::Zeroizing;
+
+use super::outline::KEYRING;
+
+pub(super) type Plain = Zeroizing<Vec<u8>>;
+
+/// Opens a nonce, ciphertext and tag.
+fn open(cipher: &Aes256Gcm, associated: &[u8], sealed: &[u8]) -> Option<Plain> {
+    let (nonce, rest) = sealed.split_first_chunk::<12>()?;
+    let (text, tag) = rest.split_last_chunk::<16>()?;
+    let mut plain = Zeroizing::new(text.to_vec());
+    let (nonce, tag) = (Nonce::from(*nonce), Tag::from(*tag));
+    cipher.decrypt_inout_detached(&nonce, associated, (&mut plain[..]).into(), &tag).ok()?;
+    Some(plain)
+}
+
+/// What a seal made of something.
+#[derive(Message)]
+pub(super) struct Wrapped {
+    #[prost(bytes = "vec", tag = "1")]
+    sealed: Vec<u8>,
+    #[prost(message, optional, tag = "5")]
+    key: Option<KeyInfo>,
+}
+
+#[derive(Message)]
+struct KeyInfo {
+    #[prost(string, tag = "3")]
+    id: String,
+}
+
+impl Wrapped {
+    pub(super) fn key_id(self) -> Option<String> {
+        self.key.map(|key| key.id).filter(|id| !id.is_empty())
+    }
+
+    /// Opens one with the key that unseal keys combine to.
+    pub(super) fn open(bytes: &[u8], key: &[u8]) -> Option<Plain> {
+        open(&Aes256Gcm::new_from_slice(key).ok()?, &[], &Self::decode(bytes).ok()?.sealed)
+    }
+}
+
+/// The keys of the barrier, by their terms.
+pub(super) struct Barrier(BTreeMap<u32, Aes256Gcm>);
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Keyring<'t> {
+    #[serde(borrow)]
+    keys: Vec<Term<'t>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Term<'t> {
+    term: u32,
+    value: &'t str,
+}
+
+pub(super) fn from_base64(text: &str) -> Option<Plain> {
+    BASE64_STANDARD.decode(text).ok().map(Zeroizing::new)
+}
+
+/// Of an entry: its term, what is authenticated with it, and the rest.
+fn parts<'e>(key: &'e str, value: &'e [u8]) -> Option<(u32, &'e [u8], &'e [u8])> {
+    let ([a, b, c, d, version], sealed) = value.split_first_chunk()?;
+    let associated = match version {
+        1 => &[],
+        2 => key.as_bytes(),
+        _ => return None,
+    };
+    Some((u32::from_be_bytes([*a, *b, *c, *d]), associated, sealed))
+}
+
+impl Barrier {
+    pub(super) fn of(keyring: &[u8], root_key: &[u8]) -> Option<Self> {
+        let (_, associated, sealed) = parts(KEYRING, keyring)?;
+        let text = open(&Aes256Gcm::new_from_slice(root_key).ok()?, associated, sealed)?;
+        let Keyring { keys } = serde_json::from_slice(&text).ok()?;
+        let cipher = |Term { term, value }| {
+            Some((term, Aes256Gcm::new_from_slice(&from_base64(value)?).ok()?))
+        };
+        keys.into_iter().map(cipher).collect::<Option<_>>().map(Self)
+    }
+
+    pub(super) fn terms(&self) -> Vec<u32> {
+        self.0.keys().copied().collect()
+    }
+
+    /// Whether an entry says that it is sealed under one of these keys.
+    pub(super) fn is_for(&self, key: &str, value: &[u8]) -> bool {
+        parts(key, value).is_some_and(|(term, ..)| self.0.contains_key(&term))
+    }
+
+    pub(super) fn open(&self, key: &str, value: &[u8]) -> Option<Plain> {
+        let (term, associated, sealed) = parts(key, value)?;
+        open(self.0.get(&term)?, associated, sealed)
+    }
+}

@@ -1,0 +1,223 @@
+//! Unseal keys as people have them: what `vault operator init` printed, an unsealer's Secret, or lines. What is wrong
+//! is told by its place, never by its text.
+
+use base64::Engine;
+use base64::prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD};
+use proto_types::{Code, file_text};
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use super::barrier::from_base64;
+
+/// Of what `init` and `rekey` print as JSON or YAML: the same keys, each time in two spellings.
+const LISTS: [&str; 4] = ["unseal_keys_hex", "keys", "unseal_keys_b64", "keys_base64"];
+const RECOVERY_LISTS: [&str; 4] =
+    ["recovery_keys_hex", "recovery_keys", "recovery_keys_b64", "recovery_keys_base64"];
+
+/// One unseal key.
+#[derive(Clone)]
+pub struct Share {
+    /// Where it was found, for people.
+    pub place: String,
+    pub(super) bytes: Zeroizing<Vec<u8>>,
+}
+
+impl Share {
+    /// As Vault takes it.
+    #[must_use]
+    pub fn hex(&self) -> Zeroizing<String> {
+        Zeroizing::new(hex::encode(&self.bytes))
+    }
+}
+
+/// Unseal keys of any number of Vaults and generations, with what stood beside them.
+#[derive(Clone, Default)]
+pub struct Keys {
+    /// In the order in which they were found.
+    pub shares: Vec<Share>,
+    /// The last one that was found.
+    pub root_token: Option<Zeroizing<String>>,
+    /// Whether there were recovery keys, which open nothing.
+    pub has_recovery_keys: bool,
+}
+
+/// Why something holds no keys.
+#[derive(Debug, thiserror::Error)]
+pub enum KeysError {
+    /// It holds none.
+    #[error("{0} holds no unseal keys")]
+    None(String),
+    /// Something that should be one is not.
+    #[error("{place} is no unseal key: {why}")]
+    NoKey {
+        /// Where.
+        place: String,
+        /// What it is.
+        why: &'static str,
+    },
+}
+
+impl KeysError {
+    /// The stable code of this error.
+    #[must_use]
+    pub const fn code(&self) -> Code {
+        match self {
+            Self::None(_) => Code::KeyMissing,
+            Self::NoKey { .. } => Code::KeyTooShort,
+        }
+    }
+}
+
+impl Keys {
+    /// Adds those of a file, which people know as `place`.
+    ///
+    /// # Errors
+    /// When it has none, or something in place of one.
+    pub fn add_file(&mut self, place: &str, bytes: &[u8]) -> Result<(), KeysError> {
+        let before = self.shares.len();
+        let text = Zeroizing::new(file_text(bytes).unwrap_or_default());
+        let documents = match serde_json::from_str::<Value>(&text) {
+            Ok(document) => vec![document],
+            Err(_) => serde_saphyr::from_multiple::<Value>(&text).unwrap_or_default(),
+        };
+        let mut is_known = false;
+        for document in &documents {
+            is_known |= self.add_document(place, document)?;
+        }
+        if !is_known {
+            self.add_lines(place, &text)?;
+        }
+        match self.shares.len() > before || self.has_recovery_keys {
+            true => Ok(()),
+            false => Err(KeysError::None(place.to_owned())),
+        }
+    }
+
+    /// Adds an entry of a Secret, or a file of a directory, if its name says that it is a key or the root token.
+    ///
+    /// # Errors
+    /// When its name says so, and it is none.
+    pub fn add_named(&mut self, place: &str, name: &str, value: &[u8]) -> Result<(), KeysError> {
+        let text = Zeroizing::new(file_text(value).unwrap_or_default());
+        let word = text.trim().trim_matches('"');
+        let place = format!("{name} of {place}");
+        let name = name.to_ascii_lowercase().replace('_', "-");
+        // Namespace and name of a Vault are part of each name: only the end tells.
+        let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-');
+        if word.starts_with('{') {
+            // A whole `init.json`, or something else.
+            return match self.add_file(&place, value) {
+                Err(KeysError::None(_)) => Ok(()),
+                added => added,
+            };
+        } else if ["unseal-key", "unsealkey", "unseal"].iter().any(|end| stem.ends_with(end)) {
+            self.add_share(place, word)?;
+        } else if ["root-token", "roottoken", "root"].iter().any(|end| stem.ends_with(end)) {
+            self.root_token = Some(Zeroizing::new(word.to_owned()));
+        } else if stem.ends_with("recovery-key") {
+            self.has_recovery_keys = true;
+        }
+        Ok(())
+    }
+
+    /// Adds one in hex or base64.
+    ///
+    /// # Errors
+    /// When it is none.
+    pub fn add_share(&mut self, place: String, text: &str) -> Result<(), KeysError> {
+        let bare = text.trim().trim_end_matches('=');
+        let readings = [
+            hex::decode(bare).ok(),
+            BASE64_STANDARD_NO_PAD.decode(bare).ok(),
+            BASE64_URL_SAFE_NO_PAD.decode(bare).ok(),
+        ];
+        let mut readings = readings.into_iter().flatten().map(Zeroizing::new);
+        // One alone is the key itself; of several each has a byte more, which tells them apart.
+        let Some(bytes) = readings.find(|bytes| matches!(bytes.len(), 32 | 33)) else {
+            let why = match bare.len() {
+                _ if is_token(bare) => "it is a token",
+                200.. => "it is far too long; if `init` was given PGP keys, decrypt it first",
+                _ => "one has 66 hexadecimal digits, or 44 characters of base64",
+            };
+            return Err(KeysError::NoKey { place, why });
+        };
+        self.shares.push(Share { place, bytes });
+        Ok(())
+    }
+
+    /// Takes all that others have.
+    pub fn extend(&mut self, others: Self) {
+        self.shares.extend(others.shares);
+        self.root_token = others.root_token.or(self.root_token.take());
+        self.has_recovery_keys |= others.has_recovery_keys;
+    }
+
+    /// Whether it is of a form that is known.
+    fn add_document(&mut self, place: &str, document: &Value) -> Result<bool, KeysError> {
+        let list = |name: &&str| document[name].as_array().filter(|list| !list.is_empty());
+        if let Some(items) = list(&"items") {
+            items.iter().try_for_each(|item| self.add_document(place, item).map(drop))?;
+            return Ok(true);
+        }
+        if document["kind"] == "Secret" {
+            let entries = |name: &str| document[name].as_object().into_iter().flatten();
+            for (name, value) in entries("data") {
+                let bytes = from_base64(value.as_str().unwrap_or_default().trim());
+                self.add_named(place, name, &bytes.unwrap_or_default())?;
+            }
+            for (name, value) in entries("stringData") {
+                self.add_named(place, name, value.as_str().unwrap_or_default().as_bytes())?;
+            }
+            return Ok(true);
+        }
+        let shares = LISTS.iter().find_map(list).or(document.as_array());
+        for (number, share) in (1..).zip(shares.into_iter().flatten()) {
+            self.add_share(format!("key {number} of {place}"), share.as_str().unwrap_or_default())?;
+        }
+        if let Some(token) = document["root_token"].as_str().filter(|token| !token.is_empty()) {
+            self.root_token = Some(Zeroizing::new(token.to_owned()));
+        }
+        let has_recovery_keys = RECOVERY_LISTS.iter().any(|name| list(name).is_some());
+        self.has_recovery_keys |= has_recovery_keys;
+        Ok(shares.is_some() || has_recovery_keys || document["kind"].is_string())
+    }
+
+    fn add_lines(&mut self, place: &str, text: &str) -> Result<(), KeysError> {
+        let lines = || (1..).zip(text.lines().map(str::trim));
+        // What `init` prints has sentences, too.
+        let is_printed = lines().any(|(_, line)| labelled(line).is_some());
+        for (number, line) in lines().filter(|(_, line)| !line.starts_with('#')) {
+            let (label, rest) = match labelled(line) {
+                Some(labelled) => labelled,
+                None if is_printed => continue,
+                None => (String::new(), line),
+            };
+            // Colours end with `m` or `ESC [0m`.
+            let rest = rest.split('\x1b').next().unwrap_or_default();
+            let words =
+                rest.split([' ', '\t', ',', ';', '"', '\'']).filter(|word| !word.is_empty());
+            for word in words {
+                if label.contains("recovery") {
+                    self.has_recovery_keys = true;
+                } else if label.contains("token") || is_token(word) {
+                    self.root_token = Some(Zeroizing::new(word.to_owned()));
+                } else {
+                    self.add_share(format!("line {number} of {place}"), word)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// As in `Unseal Key 1: …` and `Initial Root Token: …`.
+fn labelled(line: &str) -> Option<(String, &str)> {
+    let (label, rest) = line.split_once(':')?;
+    let label = label.to_ascii_lowercase();
+    let stem = label.trim_end_matches(|c: char| c.is_ascii_digit() || " _-#".contains(c));
+    (stem.ends_with("key") || stem.ends_with("token")).then(|| (label.clone(), rest))
+}
+
+fn is_token(word: &str) -> bool {
+    ["hvs.", "s."].iter().any(|begin| word.starts_with(begin))
+}

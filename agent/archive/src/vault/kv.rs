@@ -1,0 +1,96 @@
+//! The entries of the versioned key-value engine. Their names are sealed or hashed; the value of each `metadata/` has
+//! the path, and the name of a version follows from that and the engine's salt.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+use prost_types::{Duration, Timestamp};
+use sha2::{Digest, Sha256};
+
+use super::barrier::Plain;
+use super::secret::{Secret, State, Version};
+use crate::Flaw;
+
+const UNKNOWN: Flaw = Flaw::Unknown("an entry of a key-value engine has another form");
+
+#[derive(Message)]
+struct Metadata {
+    #[prost(string, tag = "1")]
+    path: String,
+    #[prost(btree_map = "uint64, message", tag = "2")]
+    versions: BTreeMap<u64, VersionMetadata>,
+    #[prost(uint64, tag = "3")]
+    current: u64,
+    #[prost(message, optional, tag = "6")]
+    updated: Option<Timestamp>,
+    #[prost(uint32, tag = "7")]
+    max_versions: u32,
+    #[prost(bool, tag = "8")]
+    cas_required: bool,
+    #[prost(message, optional, tag = "9")]
+    delete_version_after: Option<Duration>,
+    #[prost(btree_map = "string, string", tag = "10")]
+    custom: BTreeMap<String, String>,
+}
+
+#[derive(Message, PartialEq)]
+struct VersionMetadata {
+    #[prost(message, optional, tag = "1")]
+    created: Option<Timestamp>,
+    #[prost(message, optional, tag = "2")]
+    deleted: Option<Timestamp>,
+    #[prost(bool, tag = "3")]
+    is_destroyed: bool,
+}
+
+#[derive(Message)]
+struct Stored {
+    #[prost(bytes = "vec", tag = "1")]
+    data: Vec<u8>,
+}
+
+fn millis(time: Timestamp) -> Option<u64> {
+    let (seconds, nanos) = (u64::try_from(time.seconds).ok()?, u64::try_from(time.nanos).ok()?);
+    seconds.checked_mul(1000)?.checked_add(nanos / 1_000_000)
+}
+
+/// A secret with its path within its engine, as of a moment in seconds: a deletion may be set for later.
+pub(super) fn metadata(plain: &[u8], mount: &str, taken: u64) -> Result<(String, Secret), Flaw> {
+    let found = Metadata::decode(plain).map_err(|_| UNKNOWN)?;
+    let is_past = |time: Timestamp| taken == 0 || millis(time).is_none_or(|at| at / 1000 <= taken);
+    let version = |(number, version): (u64, VersionMetadata)| Version {
+        number,
+        created_ms: version.created.and_then(millis),
+        state: match version.deleted {
+            _ if version.is_destroyed => State::Destroyed,
+            Some(time) if is_past(time) => State::Deleted,
+            Some(_) | None => State::There,
+        },
+        data: None,
+    };
+    let after = found.delete_version_after.and_then(|after| u64::try_from(after.seconds).ok());
+    let secret = Secret {
+        mount: mount.to_owned(),
+        kv_version: 2,
+        current: found.current,
+        versions: found.versions.into_iter().map(version).collect(),
+        custom_metadata: found.custom,
+        max_versions: found.max_versions,
+        cas_required: found.cas_required,
+        delete_version_after: after.unwrap_or(0),
+        updated_ms: found.updated.and_then(millis),
+        mark: crate::Mark::default(),
+    };
+    Ok((found.path, secret))
+}
+
+/// The JSON in a version's entry.
+pub(super) fn data(plain: &[u8]) -> Result<Plain, Flaw> {
+    Stored::decode(plain).map(|stored| Plain::new(stored.data)).map_err(|_| UNKNOWN)
+}
+
+/// The name of a version's entry within its engine.
+pub(super) fn version_name(salt: &[u8], path: &str, number: u64) -> String {
+    let hash = hex::encode(Sha256::digest([salt, format!("{path}|{number}").as_bytes()].concat()));
+    format!("versions/{}/{}", &hash[..3], &hash[3..])
+}

@@ -1,0 +1,155 @@
+//! Which engine is mounted where, and where its entries are. Vault keeps a table of them; OpenBao an entry for each, and
+//! those of a namespace beneath a folder of its own.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+
+use serde::{Deserialize, Serialize};
+
+use super::barrier::{Barrier, Plain};
+use super::outline::{NAMESPACES, SEAL_CONFIG, TABLES};
+use crate::{Flaw, Mark};
+
+const TABLE_BYTES_MAX: u64 = 256 << 20;
+const UNKNOWN: Flaw = Flaw::Unknown("its table of mounts has another form");
+
+/// An engine, or a method to log in.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Mount {
+    /// As in the API, with `/` at its end.
+    pub path: String,
+    /// As `kv` or `transit`.
+    #[serde(rename = "type")]
+    pub engine: String,
+    /// 1 or 2, where its secrets can be read.
+    pub kv_version: Option<u8>,
+    /// What somebody wrote of it.
+    pub description: String,
+    /// How many entries of the storage are its; of `sys/` the policies.
+    pub entries: u64,
+    /// Of those entries.
+    #[serde(skip)]
+    pub mark: Mark,
+    /// What the names of its entries begin with.
+    #[serde(skip)]
+    pub(super) storage: String,
+    /// Below that, where a versioned engine has them.
+    #[serde(skip)]
+    pub(super) inner: String,
+}
+
+impl Mount {
+    /// Whether Vault writes to it by itself all the time.
+    #[must_use]
+    pub fn is_restless(&self) -> bool {
+        ["cubbyhole", "identity", "token"].contains(&self.engine.trim_start_matches("ns_"))
+    }
+}
+
+#[derive(Deserialize)]
+struct Table {
+    entries: Option<Vec<Entry>>,
+}
+
+#[derive(Deserialize)]
+struct Entry {
+    path: String,
+    #[serde(rename = "type")]
+    engine: String,
+    uuid: String,
+    #[serde(default)]
+    backend_aware_uuid: String,
+    #[serde(default)]
+    description: String,
+    options: Option<BTreeMap<String, String>>,
+    #[serde(default)]
+    namespace_id: String,
+}
+
+#[derive(Deserialize)]
+struct Namespace {
+    id: String,
+    #[serde(default)]
+    uuid: String,
+    path: String,
+}
+
+/// The folder of a namespace in the storage, if a key is in one, and the rest of it.
+pub(super) fn within(key: &str) -> (&str, &str) {
+    let end = key.strip_prefix("namespaces/").and_then(|rest| rest.find('/'));
+    key.split_at(end.map_or(0, |end| "namespaces/".len() + end + 1))
+}
+
+/// Whether a key is in a namespace that has a seal of its own.
+pub(super) fn is_sealed_apart(core: &BTreeMap<String, Vec<u8>>, key: &str) -> bool {
+    let (folder, _) = within(key);
+    !folder.is_empty() && core.contains_key(&format!("{folder}{SEAL_CONFIG}"))
+}
+
+/// JSON, or `G` and gzip of it.
+fn json<T: for<'t> Deserialize<'t>>(plain: &Plain) -> Result<T, Flaw> {
+    let mut text = Vec::new();
+    let text = match plain.strip_prefix(b"G") {
+        Some(packed) => {
+            let mut from = flate2::bufread::GzDecoder::new(packed).take(TABLE_BYTES_MAX);
+            from.read_to_end(&mut text).map_err(|_| UNKNOWN)?;
+            &text
+        }
+        None => &plain[..],
+    };
+    serde_json::from_slice(text).map_err(|_| UNKNOWN)
+}
+
+/// All mounts, by their paths.
+pub(super) fn read(
+    core: &BTreeMap<String, Vec<u8>>,
+    barrier: &Barrier,
+) -> Result<Vec<Mount>, Flaw> {
+    let (mut namespaces, mut entries) = (BTreeMap::new(), Vec::new());
+    for (key, value) in core.iter().filter(|(key, _)| !is_sealed_apart(core, key)) {
+        let (_, name) = within(key);
+        let is_in = |folder: &str| name.strip_prefix(folder).is_some_and(|n| n.starts_with('/'));
+        let open = || barrier.open(key, value).ok_or(Flaw::Damaged("an entry does not open"));
+        if let Some(table) = TABLES.into_iter().find(|table| name == *table || is_in(table)) {
+            let found = match name == table {
+                true => json::<Table>(&open()?)?.entries.unwrap_or_default(),
+                false => vec![json::<Entry>(&open()?)?],
+            };
+            entries.extend(found.into_iter().map(|entry| (table.ends_with("auth"), entry)));
+        } else if is_in(NAMESPACES) {
+            // The paid edition of Vault has them in a form that is not published.
+            let namespace = json::<Namespace>(&open()?).ok();
+            namespaces.extend(namespace.map(|namespace| (namespace.id.clone(), namespace)));
+        }
+    }
+    let mount = |(is_auth, entry): (bool, Entry)| {
+        let (folder, above) = match (&*entry.namespace_id, namespaces.get(&entry.namespace_id)) {
+            ("" | "root", _) => (String::new(), String::new()),
+            (_, Some(Namespace { uuid, path, .. })) => {
+                (format!("namespaces/{uuid}/"), path.clone())
+            }
+            (id, None) => (format!("namespaces/{id}/"), format!("{id}/")),
+        };
+        let version = entry.options.as_ref().and_then(|options| options.get("version"));
+        let is_kv = !is_auth && ["kv", "generic"].contains(&&*entry.engine);
+        Mount {
+            path: format!("{above}{}{}", if is_auth { "auth/" } else { "" }, entry.path),
+            kv_version: is_kv.then_some(if version.is_some_and(|v| v == "2") { 2 } else { 1 }),
+            storage: match entry.engine.trim_start_matches("ns_") {
+                "system" => format!("{folder}sys/policy/"),
+                "token" => format!("{folder}sys/token/"),
+                _ if is_auth => format!("{folder}auth/{}/", entry.uuid),
+                _ => format!("{folder}logical/{}/", entry.uuid),
+            },
+            inner: format!("{}/", entry.backend_aware_uuid),
+            engine: entry.engine,
+            description: entry.description,
+            entries: 0,
+            mark: Mark::default(),
+        }
+    };
+    let mut mounts: Vec<Mount> = entries.into_iter().map(mount).collect();
+    mounts.sort_by(|a, b| a.path.cmp(&b.path));
+    mounts.dedup_by(|a, b| a.path == b.path);
+    Ok(mounts)
+}

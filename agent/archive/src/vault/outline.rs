@@ -1,0 +1,174 @@
+//! What a snapshot says of a Vault without any key: how it is sealed, and by which generation of keys.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::barrier::Wrapped;
+use crate::records::Record;
+use crate::{Flaw, Mark, Product, Snapshot, mark};
+
+pub(super) const SEAL_CONFIG: &str = "core/seal-config";
+pub(super) const KEYRING: &str = "core/keyring";
+pub(super) const ROOT_KEY: &str = "core/hsm/barrier-unseal-keys";
+pub(super) const CLUSTER: &str = "core/cluster/local/info";
+const CLUSTER_NAME: &str = "core/cluster/local/name";
+pub(super) const NAMESPACES: &str = "core/namespaces";
+pub(super) const TABLES: [&str; 4] =
+    ["core/mounts", "core/local-mounts", "core/auth", "core/local-auth"];
+
+/// The entries that are needed before all others can be understood. Within Consul, and in OpenBao's namespaces,
+/// something stands before their names.
+#[derive(Clone, Default)]
+pub(crate) struct Core {
+    entries: BTreeMap<String, Vec<u8>>,
+    versioned: Mark,
+}
+
+impl Core {
+    pub(crate) fn add(&mut self, key: &str, value: &[u8]) {
+        let name = key.rfind("core/").map_or("", |at| &key[at..]);
+        let is_table = || TABLES.iter().chain([&NAMESPACES]).any(|table| name.starts_with(table));
+        if [SEAL_CONFIG, KEYRING, ROOT_KEY, CLUSTER, CLUSTER_NAME].contains(&name) || is_table() {
+            self.entries.insert(key.to_owned(), value.to_vec());
+        }
+        let mut parts = key.split('/');
+        if parts.next() == Some("logical") && matches!(parts.nth(2), Some("metadata" | "versions"))
+        {
+            // Its end is its tag, which stands for all of it.
+            let tag = &value[value.len().saturating_sub(16)..];
+            self.versioned = mark(&[&self.versioned, key.as_bytes(), tag]);
+        }
+    }
+}
+
+/// How a Vault is sealed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seal {
+    /// `shamir`, or the key service of auto-unseal.
+    #[serde(rename = "type", default)]
+    pub kind: String,
+    /// How many unseal keys there are.
+    #[serde(rename(deserialize = "secret_shares"))]
+    pub shares: u8,
+    /// How many of them open it.
+    #[serde(rename(deserialize = "secret_threshold"))]
+    pub threshold: u8,
+    /// What the key service calls its key.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub key_id: Option<String>,
+}
+
+impl Seal {
+    /// Whether unseal keys open it.
+    #[must_use]
+    pub fn is_shamir(&self) -> bool {
+        self.kind == "shamir"
+    }
+}
+
+impl std::fmt::Display for Seal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.key_id {
+            _ if self.is_shamir() => write!(f, "{} of {} unseal keys", self.threshold, self.shares),
+            Some(id) => write!(f, "the key {id} of a {} seal (auto-unseal)", self.kind),
+            None => write!(f, "the key of a {} seal (auto-unseal)", self.kind),
+        }
+    }
+}
+
+/// A Vault in a snapshot, not opened.
+#[derive(Clone)]
+pub struct Outline {
+    /// What opens it.
+    pub seal: Seal,
+    /// SHA-256 of the sealed root key: the same for all snapshots that the same unseal keys open.
+    pub generation: String,
+    /// What the Vault calls itself, where that is in clear.
+    pub cluster_name: Option<String>,
+    /// Of all that the versioned key-value engines hold, as it is sealed. In Vault's own snapshots only.
+    pub versioned: Mark,
+    pub(super) core: BTreeMap<String, Vec<u8>>,
+    pub(super) snapshot: Snapshot,
+    /// Before the name of each entry.
+    prefix: String,
+}
+
+impl Snapshot {
+    /// Beneath which folders Consul's keys are a Vault's storage.
+    #[must_use]
+    pub fn vault_folders(&self) -> Vec<&str> {
+        let entries = self.core.entries.iter();
+        let sealed = entries.filter(|(_, value)| value.starts_with(b"{"));
+        let folders: Vec<&str> =
+            sealed.filter_map(|(key, _)| key.strip_suffix(SEAL_CONFIG)).collect();
+        // A namespace may have a seal of its own.
+        let is_within = |one: &&str| {
+            folders.iter().any(|other| one.starts_with(&format!("{other}namespaces/")))
+        };
+        folders.iter().copied().filter(|one| !is_within(one)).collect()
+    }
+
+    /// The Vault in it. Within Consul: beneath this folder, or the only one.
+    ///
+    /// # Errors
+    /// When there is none, or it lacks what every Vault has.
+    pub fn vault(&self, folder: Option<&str>) -> Result<Outline, Flaw> {
+        let prefix = match (self.product, folder, &self.vault_folders()[..]) {
+            (Product::Vault, ..) => String::new(),
+            (Product::Consul, Some(folder), _) => format!("{}/", folder.trim_matches('/')),
+            (Product::Consul, None, [only]) => (*only).to_owned(),
+            (Product::Consul, None, _) => return Err(Flaw::OtherProduct(Product::Consul)),
+        };
+        let within = |(key, value): (&String, &Vec<u8>)| {
+            Some((key.strip_prefix(&prefix)?.to_owned(), value.clone()))
+        };
+        let core: BTreeMap<_, _> = self.core.entries.iter().filter_map(within).collect();
+        let config = core.get(SEAL_CONFIG).ok_or(Flaw::Lacks(SEAL_CONFIG))?;
+        let keyring = core.get(KEYRING).ok_or(Flaw::Lacks(KEYRING))?;
+        let mut seal: Seal = serde_json::from_slice(config)
+            .map_err(|_| Flaw::Damaged("core/seal-config is not what Vault writes"))?;
+        if seal.kind.is_empty() {
+            "shamir".clone_into(&mut seal.kind);
+        }
+        let wrapped = core.get(ROOT_KEY).and_then(|bytes| Wrapped::decode(&bytes[..]).ok());
+        seal.key_id = wrapped.and_then(Wrapped::key_id);
+        // Before Vault 1.3 the unseal keys were the root key itself.
+        let generation = hex::encode(Sha256::digest(core.get(ROOT_KEY).unwrap_or(keyring)));
+        let name = core.get(CLUSTER_NAME).map(|name| String::from_utf8_lossy(name).into_owned());
+        let (snapshot, versioned) = (self.clone(), self.core.versioned);
+        Ok(Outline { seal, generation, cluster_name: name, versioned, core, snapshot, prefix })
+    }
+}
+
+/// Is shown the key and the value of an entry.
+pub(super) type Viewer<'v> = &'v mut dyn FnMut(&str, &[u8]) -> Result<(), Flaw>;
+
+impl Outline {
+    /// The snapshot that it is in.
+    #[must_use]
+    pub const fn snapshot(&self) -> &Snapshot {
+        &self.snapshot
+    }
+
+    /// Enough of the generation for people to tell two apart.
+    #[must_use]
+    pub fn short_generation(&self) -> &str {
+        &self.generation[..12]
+    }
+
+    /// Reads every entry of its storage.
+    pub(super) fn each(&self, see: Viewer<'_>) -> Result<(), Flaw> {
+        self.snapshot.each(&mut |record| match record {
+            Record::Entry { key, value } => see(&key, &value),
+            Record::Key(key) => {
+                let name = std::str::from_utf8(&key.name).ok();
+                let name = name.and_then(|name| name.strip_prefix(&self.prefix));
+                name.map_or(Ok(()), |name| see(name, &key.value))
+            }
+            Record::Other(..) | Record::Header => Ok(()),
+        })
+    }
+}

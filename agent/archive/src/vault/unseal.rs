@@ -1,0 +1,189 @@
+//! From unseal keys to the barrier. Keys do not say to what they belong: those that fit are found by trying, and
+//! AES-GCM tells.
+
+use proto_types::{Code, count};
+use vsss_rs::Gf256;
+use zeroize::Zeroizing;
+
+use super::barrier::{Barrier, Plain, Wrapped, from_base64};
+use super::keys::{Keys, Share};
+use super::outline::{KEYRING, Outline, ROOT_KEY, Seal};
+use crate::Flaw;
+
+/// So many choices of keys are tried: enough for three generations of seven keys of which four open.
+const CHOICES_MAX: usize = 10_000;
+
+/// Why a Vault in a snapshot does not open.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// Its key is a key service's.
+    #[error("it is sealed by {0}: no unseal key opens it, and recovery keys open nothing")]
+    AutoUnseal(Seal),
+    /// There are not enough keys.
+    #[error("it wants {seal} of generation {generation}, and {given}")]
+    TooFew {
+        /// What it wants.
+        seal: Seal,
+        /// Of which keys.
+        generation: String,
+        /// What there is.
+        given: String,
+    },
+    /// There are enough, and they are not its.
+    #[error("it wants {seal} of generation {generation}, and {what}")]
+    Wrong {
+        /// What it wants.
+        seal: Seal,
+        /// Of which keys.
+        generation: String,
+        /// What is known of those that were given.
+        what: &'static str,
+    },
+    /// The keys are right, and the snapshot is not.
+    #[error(transparent)]
+    Flaw(#[from] Flaw),
+}
+
+impl OpenError {
+    /// The stable code of this error.
+    #[must_use]
+    pub const fn code(&self) -> Code {
+        match self {
+            Self::AutoUnseal(_) | Self::TooFew { .. } => Code::KeyMissing,
+            Self::Wrong { .. } => Code::WrongKey,
+            Self::Flaw(flaw) => flaw.code(),
+        }
+    }
+
+    /// What would open it.
+    #[must_use]
+    pub const fn remedy(&self) -> &'static str {
+        match self {
+            Self::AutoUnseal(_) => {
+                "only a Vault whose `seal` block reaches that key opens it: restore it into one"
+            }
+            Self::TooFew { .. } => {
+                "give that many different unseal keys, of those that were in use when it was taken"
+            }
+            Self::Wrong { .. } => {
+                "give the unseal keys that were in use when it was taken: a rekey makes new ones, which \
+                 open no older snapshot, nor do the old ones open a newer one"
+            }
+            Self::Flaw(flaw) => flaw.remedy(),
+        }
+    }
+}
+
+/// What the keys gave.
+pub(super) struct Unsealed {
+    pub(super) barrier: Barrier,
+    /// What they combine to.
+    pub(super) key: Plain,
+    /// All that belong to it.
+    pub(super) shares: Vec<Share>,
+}
+
+fn combine(shares: &[&Share]) -> Option<Plain> {
+    match shares {
+        [only] => Some(only.bytes.clone()).filter(|key| key.len() == 32),
+        _ => {
+            // Vault has the x coordinate last, the library first.
+            let raw =
+                |share: &&Share| Some([&[*share.bytes.get(32)?], &share.bytes[..32]].concat());
+            let raw = Zeroizing::new(shares.iter().map(raw).collect::<Option<Vec<_>>>()?);
+            let is_twice = |(at, one): (usize, &Vec<u8>)| raw[..at].iter().any(|o| o[0] == one[0]);
+            if raw.iter().enumerate().any(is_twice) {
+                return None;
+            }
+            Gf256::combine_bytes(&*raw).map(Zeroizing::new).ok()
+        }
+    }
+}
+
+/// Every choice of `size` of `all` places, those among the first places first.
+fn choices(all: usize, size: usize) -> impl Iterator<Item = Vec<usize>> {
+    std::iter::successors(Some((0..size).collect::<Vec<_>>()), move |last| {
+        let limit = |at: usize| last.get(at + 1).copied().unwrap_or(all);
+        let at = (0..size).find(|at| last[*at] + 1 < limit(*at))?;
+        Some((0..at).chain([last[at] + 1]).chain(last[at + 1..].iter().copied()).collect())
+    })
+}
+
+impl Outline {
+    pub(super) fn unseal(&self, keys: &Keys) -> Result<Unsealed, OpenError> {
+        let (seal, generation) = (self.seal.clone(), self.short_generation().to_owned());
+        if !seal.is_shamir() {
+            return Err(OpenError::AutoUnseal(seal));
+        }
+        let threshold = usize::from(seal.threshold.max(1));
+        let (mut distinct, mut twice) = (Vec::<&Share>::new(), None);
+        for share in &keys.shares {
+            match distinct.iter().find(|other| other.bytes == share.bytes) {
+                Some(other) => twice = twice.or(Some((share, *other))),
+                None => distinct.push(share),
+            }
+        }
+        if distinct.len() < threshold {
+            let given = count(distinct.len() as u64, "key");
+            let given = match twice {
+                Some((one, other)) => {
+                    format!("{} is the same as {}, which leaves {given}", one.place, other.place)
+                }
+                None if keys.has_recovery_keys => {
+                    format!("got {given} beside recovery keys, which open nothing")
+                }
+                None => format!("got {given}"),
+            };
+            return Err(OpenError::TooFew { seal, generation, given });
+        }
+        let chosen = |choice: Vec<usize>| choice.into_iter().map(|at| distinct[at]).collect();
+        for choice in choices(distinct.len(), threshold).take(CHOICES_MAX) {
+            let choice: Vec<&Share> = chosen(choice);
+            let Some(key) = combine(&choice) else { continue };
+            let Some(barrier) = self.barrier(&key)? else { continue };
+            let belongs = |share: &&&Share| {
+                choice.iter().any(|one| one.bytes == share.bytes)
+                    || combine(&[&[**share], &choice[1..]].concat()).is_some_and(|its| its == key)
+            };
+            let shares = distinct.iter().filter(belongs).map(|share| (*share).clone()).collect();
+            return Ok(Unsealed { barrier, key, shares });
+        }
+        let (first, last) = (&distinct[..threshold], &distinct[distinct.len() - threshold..]);
+        let what = match combine(first) {
+            _ if choices(distinct.len(), threshold).nth(CHOICES_MAX).is_some() => {
+                "there are too many keys to try: give those of one generation"
+            }
+            Some(key) if distinct.len() > threshold && combine(last) == Some(key.clone()) => {
+                "these belong together, but to another generation or another Vault"
+            }
+            _ => "these do not open it: one is wrong, or they are of another generation or Vault",
+        };
+        Err(OpenError::Wrong { seal, generation, what })
+    }
+
+    /// `None`: it is not the key.
+    fn barrier(&self, key: &[u8]) -> Result<Option<Barrier>, Flaw> {
+        let keyring = self.core.get(KEYRING).ok_or(Flaw::Lacks(KEYRING))?;
+        let Some(wrapped) = self.core.get(ROOT_KEY) else { return Ok(Barrier::of(keyring, key)) };
+        let Some(text) = Wrapped::open(wrapped, key) else { return Ok(None) };
+        let root_keys: Vec<&str> = serde_json::from_slice(&text).unwrap_or_default();
+        let root_key = root_keys.first().and_then(|text| from_base64(text));
+        let barrier = root_key.and_then(|root_key| Barrier::of(keyring, &root_key));
+        barrier.map(Some).ok_or(Flaw::Damaged("its root key does not open its keyring"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::choices;
+
+    #[test]
+    fn vault_every_choice_of_keys_comes_once() {
+        let all: Vec<Vec<usize>> = choices(4, 2).collect();
+        assert_eq!(all, [[0, 1], [0, 2], [1, 2], [0, 3], [1, 3], [2, 3]]);
+        assert_eq!(
+            (choices(5, 3).count(), choices(3, 3).count(), choices(4, 1).count()),
+            (10, 1, 4)
+        );
+    }
+}

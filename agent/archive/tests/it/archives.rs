@@ -1,0 +1,140 @@
+//! Only a whole archive is taken for one.
+
+use agent_archive::vault::{Keys, OpenError};
+use agent_archive::{Flaw, Product};
+
+use crate::{CONSUL, VAULT, check, fixture, gunzip, gzip, members, pack, with_state};
+
+fn refusal(bytes: &[u8]) -> String {
+    check(bytes).err().expect("it is refused").to_string()
+}
+
+#[test]
+fn archives_cut_at_any_byte_are_refused_as_cut() {
+    for name in ["vault/transit-seal.snap", CONSUL] {
+        let archive = fixture(name);
+        assert!(check(&archive).is_ok());
+        for length in 1..archive.len() {
+            assert!(
+                matches!(check(&archive[..length]), Err(Flaw::Cut(_))),
+                "{name} {length}: {}",
+                refusal(&archive[..length])
+            );
+        }
+        // As a server sends it that ends its gzip properly.
+        let tar = gunzip(&archive);
+        for length in (0..tar.len()).step_by(97).chain((0..tar.len()).step_by(512)) {
+            assert!(check(&gzip(&tar[..length])).is_err(), "{name} {length}");
+        }
+    }
+}
+
+#[test]
+fn archives_have_their_members_and_no_others() {
+    for name in [VAULT, CONSUL] {
+        let whole = members(&fixture(name));
+        assert!(check(&pack(&whole)).is_ok());
+        for (place, (member, _)) in whole.iter().enumerate() {
+            let mut others = whole.clone();
+            others.remove(place);
+            assert_eq!(refusal(&pack(&others)), format!("it lacks {member}"));
+            assert!(
+                refusal(&pack(&[&whole[..], &whole[place..=place]].concat())).contains("twice")
+            );
+        }
+        let more = [&whole[..], &[("notes".to_owned(), Vec::new())]].concat();
+        assert!(refusal(&pack(&more)).contains("a member that no snapshot has"));
+        for place in [0, 1] {
+            let mut changed = whole.clone();
+            changed[place].1[40] ^= 1;
+            assert!(
+                refusal(&pack(&changed))
+                    .contains(&format!("{} is not what SHA256SUMS", whole[place].0))
+            );
+        }
+    }
+    let mut unsealed = members(&fixture(VAULT));
+    unsealed[3].1.clear();
+    assert_eq!(refusal(&pack(&unsealed)), "it lacks SHA256SUMS.sealed");
+}
+
+#[test]
+fn archives_end_where_they_end_and_their_state_with_a_record() {
+    for name in [VAULT, CONSUL] {
+        let archive = fixture(name);
+        let tar = gunzip(&archive);
+        // Consul prints its error behind what it has sent.
+        assert!(
+            refusal(&[&archive[..], b"failed to stream"].concat())
+                .contains("follows the end of its gzip")
+        );
+        assert!(refusal(&gzip(&[&tar[..], b"x"].concat())).contains("follows the end of its tar"));
+        let mut wrong_sum = archive.clone();
+        wrong_sum[archive.len() - 6] ^= 1;
+        assert!(refusal(&wrong_sum).contains("its gzip is not what was written"));
+        let short = with_state(&archive, |state| _ = state.pop());
+        assert!(refusal(&short).contains("a record that is none"), "{}", refusal(&short));
+    }
+}
+
+#[test]
+fn archives_that_were_packed_anew_are_read_and_never_sent() {
+    for (name, product) in [(VAULT, Product::Vault), (CONSUL, Product::Consul)] {
+        let archive = fixture(name);
+        assert!(check(&archive).unwrap().require_exact(product).is_ok());
+        let (tar, mut turned) = (gunzip(&archive), members(&archive));
+        turned.reverse();
+        for other in [gzip(&[&tar[..], &[0; 8192]].concat()), tar, pack(&turned)] {
+            assert!(matches!(
+                check(&other).unwrap().require_exact(product),
+                Err(Flaw::Repacked(_))
+            ));
+        }
+    }
+    let of_consul = check(&fixture(CONSUL)).unwrap();
+    assert!(matches!(
+        of_consul.require_exact(Product::Vault),
+        Err(Flaw::OtherProduct(Product::Consul))
+    ));
+}
+
+#[test]
+fn files_that_are_no_snapshots_are_called_what_they_are() {
+    for (bytes, words) in [
+        (Vec::new(), "empty"),
+        (br#"{"errors":["permission denied"]}"#.to_vec(), "a server's refusal"),
+        (b"\n<a href=\"https://leader\">Temporary Redirect</a>".to_vec(), "a web page"),
+        (b"Permission denied\n".to_vec(), "text"),
+        (gzip(&[b'x'; 4000]), "gzip around something that is no tar"),
+        (pack(&[("etc/passwd".to_owned(), Vec::new())]), "an archive of other files"),
+    ] {
+        assert!(
+            refusal(&bytes).contains(&format!("no snapshot of Vault or Consul: it is {words}")),
+            "{}",
+            refusal(&bytes)
+        );
+    }
+}
+
+/// Whoever changes a state can make new plain sums, and no sealed ones. Nothing of it may panic.
+#[test]
+fn states_that_were_changed_never_open() {
+    let mut keys = Keys::default();
+    keys.add_file("keys", &fixture("vault/shares-1.json")).unwrap();
+    let mut random = fastrand::Rng::with_seed(28);
+    for (name, _) in
+        [VAULT, CONSUL].into_iter().flat_map(|name| (0..400).map(move |round| (name, round)))
+    {
+        let changed = with_state(&fixture(name), |state| {
+            for _ in 0..random.usize(1..4) {
+                let place = random.usize(..state.len());
+                state[place] ^= random.u8(1..);
+            }
+        });
+        let Ok(snapshot) = check(&changed) else { continue };
+        let _ = snapshot.consul(&mut drop);
+        let opened =
+            snapshot.vault(None).map_err(OpenError::from).and_then(|outline| outline.open(&keys));
+        assert!(opened.is_err());
+    }
+}

@@ -1,0 +1,70 @@
+//! Snapshots of real servers, whole and spoilt in every way. What must come out of them is tested by the command line,
+//! in `tests/it/vault_files.rs`.
+
+mod archives;
+mod keys;
+mod pieces;
+
+use std::io::{Read, Write};
+use std::sync::Arc;
+
+use agent_archive::{Flaw, Snapshot};
+use sha2::{Digest, Sha256};
+
+const VAULT: &str = "vault/one-term.snap";
+const CONSUL: &str = "consul/consul-1.7.3.snap";
+
+fn fixture(name: &str) -> Vec<u8> {
+    std::fs::read(format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+fn check(bytes: &[u8]) -> Result<Snapshot, Flaw> {
+    Snapshot::check(Arc::new(bytes.to_vec()))
+}
+
+fn gunzip(bytes: &[u8]) -> Vec<u8> {
+    let mut tar = Vec::new();
+    flate2::read::GzDecoder::new(bytes).read_to_end(&mut tar).unwrap();
+    tar
+}
+
+fn gzip(tar: &[u8]) -> Vec<u8> {
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(tar).unwrap();
+    gzip.finish().unwrap()
+}
+
+type Members = Vec<(String, Vec<u8>)>;
+
+fn members(archive: &[u8]) -> Members {
+    let member = |entry: std::io::Result<tar::Entry<'_, &[u8]>>| {
+        let (mut entry, mut bytes) = (entry.unwrap(), Vec::new());
+        entry.read_to_end(&mut bytes).unwrap();
+        (entry.path().unwrap().display().to_string(), bytes)
+    };
+    tar::Archive::new(&gunzip(archive)[..]).entries().unwrap().map(member).collect()
+}
+
+fn pack(members: &[(String, Vec<u8>)]) -> Vec<u8> {
+    let mut tar = tar::Builder::new(Vec::new());
+    for (name, bytes) in members {
+        let mut header = tar::Header::new_ustar();
+        header.set_size(bytes.len() as u64);
+        tar.append_data(&mut header, name, &bytes[..]).unwrap();
+    }
+    gzip(&tar.into_inner().unwrap())
+}
+
+/// The archive with another state, and the length and plain sums of that.
+fn with_state(archive: &[u8], change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut members = members(archive);
+    change(&mut members[1].1);
+    let mut meta: serde_json::Value = serde_json::from_slice(&members[0].1).unwrap();
+    meta["Size"] = members[1].1.len().into();
+    members[0].1 = meta.to_string().into_bytes();
+    let sum = |(name, bytes): &(String, Vec<u8>)| {
+        format!("{}  {name}\n", hex::encode(Sha256::digest(bytes)))
+    };
+    members[2].1 = members[..2].iter().map(sum).collect::<String>().into_bytes();
+    pack(&members)
+}

@@ -1,0 +1,93 @@
+//! An archive in pieces, and bytes in a spool.
+
+use std::collections::HashSet;
+use std::io::{Cursor, Read};
+
+use agent_archive::spool::Sealer;
+use agent_archive::{PIECE_BYTES_MAX, Product};
+use prost::Message;
+use proto_types::env::SystemRandom;
+
+use crate::{CONSUL, VAULT, check, fixture, gunzip, with_state};
+
+#[derive(Message)]
+struct Entry {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(bytes = "vec", tag = "2")]
+    value: Vec<u8>,
+}
+
+/// Vault's snapshot with more entries, each of a number and a length.
+fn with_entries(entries: impl Iterator<Item = (u64, usize)>) -> Vec<u8> {
+    with_state(&fixture(VAULT), |state| {
+        for (number, length) in entries {
+            let mut value = vec![0; length];
+            fastrand::Rng::with_seed(number).fill(&mut value);
+            state.extend(
+                Entry { key: format!("sys/{number:06}"), value }.encode_length_delimited_to_vec(),
+            );
+        }
+    })
+}
+
+fn pieces(archive: &[u8]) -> Vec<Vec<u8>> {
+    let mut pieces = check(archive).unwrap().pieces().unwrap();
+    std::iter::from_fn(|| pieces.piece().unwrap().map(|piece| piece.to_vec())).collect()
+}
+
+#[test]
+fn pieces_are_the_servers_own_tar_in_a_gzip() {
+    let large = with_entries([(1, 0), (2, 65_535), (3, 3 << 20), (4, 1), (5, 1 << 20)].into_iter());
+    for (archive, product) in [
+        (fixture(VAULT), Product::Vault),
+        (fixture(CONSUL), Product::Consul),
+        (large, Product::Vault),
+    ] {
+        let pieces = pieces(&archive);
+        assert!(pieces.iter().all(|piece| (1..=PIECE_BYTES_MAX).contains(&piece.len())));
+        let again = pieces.concat();
+        assert_eq!(gunzip(&again), gunzip(&archive));
+        assert!(check(&again).unwrap().require_exact(product).is_ok());
+    }
+}
+
+#[test]
+fn pieces_of_a_state_stay_where_nothing_changed() {
+    let before = pieces(&with_entries((0..8000).map(|number| (number * 2, 1000))));
+    // One more at the beginning, one longer, and one gone.
+    let changed = (0..8000)
+        .filter(|number| *number != 6000)
+        .map(|number| (number * 2, if number == 3000 { 1300 } else { 1000 }));
+    let after = pieces(&with_entries([(1, 77)].into_iter().chain(changed)));
+    let known: HashSet<&Vec<u8>> = before.iter().collect();
+    let new: usize = after.iter().filter(|piece| !known.contains(piece)).map(Vec::len).sum();
+    assert!(
+        (300..700).contains(&after.len()) && new < 200_000,
+        "{new} bytes in {} pieces",
+        after.len()
+    );
+}
+
+#[test]
+fn invariant_k1_a_spool_has_nothing_in_clear_and_gives_back_what_it_got() {
+    for length in [0, 1, 256 << 10, (512 << 10) + 1] {
+        let plain: Vec<u8> = b"password".iter().copied().cycle().take(length).collect();
+        let mut sealer = Sealer::new(Vec::new(), &SystemRandom);
+        plain.chunks(100_000).for_each(|chunk| sealer.add(chunk).unwrap());
+        let (mut sealed, key) = sealer.finish().unwrap();
+        assert!(!sealed.windows(8).any(|window| window == b"password"));
+        let mut read = Vec::new();
+        key.opener(Box::new(Cursor::new(sealed.clone()))).read_to_end(&mut read).unwrap();
+        assert_eq!(read, plain);
+        if length > 512 << 10 {
+            // Frames of the same text, each under its own nonce.
+            let (first, rest) = sealed.split_at_mut((256 << 10) + 16);
+            assert_ne!(first[..64], rest[..64]);
+            first.swap_with_slice(&mut rest[..(256 << 10) + 16]);
+            assert!(
+                key.opener(Box::new(Cursor::new(sealed.clone()))).read_to_end(&mut read).is_err()
+            );
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Taking a snapshot again until one counts: a server that is not ready is waited for, and a snapshot that is not
+//! whole, or not of the leader, is thrown away.
+
+use std::time::{Duration, Instant};
+
+use agent_archive::Flaw;
+use proto_types::Code;
+
+use super::ServerError;
+use crate::progress::{NoProgress, Progress};
+use crate::sources::{Opening, SourceError, Table, Trouble};
+
+const PAUSE: Duration = Duration::from_millis(500);
+const ATTEMPTS_MAX: u32 = 4;
+const SECONDS_MAX: u64 = 3600;
+
+/// Why there is no snapshot.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Miss {
+    /// It runs and cannot give one now.
+    #[error("{0}")]
+    NotReady(String),
+    /// It gave one that does not count.
+    #[error("its snapshot was thrown away: {0}")]
+    Spoilt(String),
+    /// Nothing helps but a person.
+    #[error("{1}")]
+    Never(Trouble, String),
+    #[error(transparent)]
+    Server(#[from] ServerError),
+}
+
+impl From<Flaw> for Miss {
+    fn from(flaw: Flaw) -> Self {
+        match flaw {
+            Flaw::Unreadable(error) => Self::Server(ServerError::Spool(error)),
+            flaw => Self::Spoilt(flaw.to_string()),
+        }
+    }
+}
+
+impl Miss {
+    /// Of a failure after a server was asked for its snapshot.
+    pub(crate) fn of_download(error: ServerError) -> Self {
+        match error.code() {
+            Code::Unavailable => Self::Spoilt(error.to_string()),
+            _ => Self::Server(error),
+        }
+    }
+
+    pub(crate) fn code(&self) -> Code {
+        match self {
+            Self::NotReady(_) | Self::Spoilt(_) => Code::Unavailable,
+            Self::Never(..) => Code::InvalidConfig,
+            Self::Server(error) => error.code(),
+        }
+    }
+
+    /// As the reason why nothing of a source is taken.
+    pub(crate) fn of_source(&self, name: &str) -> SourceError {
+        let words = format!("cannot read the source {name}: {self}");
+        SourceError::new(name, self.code(), words).because(match self {
+            Self::NotReady(_) => Some(Trouble::NOT_READY),
+            Self::Spoilt(_) => Some(Trouble::SNAPSHOT_SPOILT),
+            Self::Never(trouble, _) => Some(*trouble),
+            Self::Server(error) => error.is_forbidden().then_some(Trouble::TOKEN_REFUSED),
+        })
+    }
+}
+
+/// How long a server is waited for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Patience {
+    /// Until it is ready.
+    pub(crate) wait: Duration,
+    /// Until the next byte of a snapshot.
+    pub(crate) stall: Duration,
+}
+
+impl Patience {
+    /// As a source's table says it.
+    pub(crate) fn checked(wait: Option<u64>, stall: Option<u64>, table: &mut Table<'_>) -> Self {
+        let (wait, stall) = (wait.unwrap_or(120), stall.unwrap_or(10));
+        for (key, seconds, least) in [("wait_seconds", wait, 0), ("stall_seconds", stall, 1)] {
+            if !(least..=SECONDS_MAX).contains(&seconds) {
+                table.problem(key, format!("{seconds}: use {least} to {SECONDS_MAX}"));
+            }
+        }
+        Self { wait: Duration::from_secs(wait), stall: Duration::from_secs(stall) }
+    }
+
+    /// A backup that is made for a change of another source waits for nobody.
+    pub(crate) const fn within(self, opening: &Opening<'_>) -> Self {
+        if opening.is_partial { Self { wait: Duration::ZERO, ..self } } else { self }
+    }
+
+    /// Has `take` try at the target of a restore, with how long a snapshot may stall.
+    pub(crate) async fn briefly<T>(
+        mut take: impl AsyncFnMut(Duration) -> Result<T, Miss>,
+    ) -> Result<T, Miss> {
+        let short = Self { wait: Duration::from_secs(30), stall: Duration::from_secs(10) };
+        short.until("target", &NoProgress, async |_| take(short.stall).await).await
+    }
+
+    /// Has `take` try until it has a snapshot. It is told whether it is tried for the last time, should it spoil one.
+    pub(crate) async fn until<T>(
+        self,
+        source: &str,
+        progress: &dyn Progress,
+        mut take: impl AsyncFnMut(bool) -> Result<T, Miss>,
+    ) -> Result<T, Miss> {
+        let (mut since, mut attempts, mut told) = (Instant::now(), 1, String::new());
+        loop {
+            let miss = match take(attempts == ATTEMPTS_MAX).await {
+                Ok(taken) => return Ok(taken),
+                Err(miss) => miss,
+            };
+            match &miss {
+                Miss::Spoilt(_) if attempts < ATTEMPTS_MAX => {
+                    tracing::warn!(source, why = %miss, "a snapshot is taken again");
+                    tokio::time::sleep(PAUSE * attempts).await;
+                    (since, attempts) = (Instant::now(), attempts + 1);
+                }
+                Miss::NotReady(_) | Miss::Server(_)
+                    if miss.code() == Code::Unavailable && since.elapsed() < self.wait =>
+                {
+                    let why = miss.to_string();
+                    if why != told {
+                        let seconds = self.wait.as_secs();
+                        progress
+                            .waits(&format!("for the source {source}, {seconds} s at most: {why}"));
+                        tracing::warn!(
+                            source,
+                            why,
+                            seconds,
+                            "a source is not ready, and is waited for"
+                        );
+                    }
+                    told = why;
+                    tokio::time::sleep(PAUSE).await;
+                }
+                _ => return Err(miss),
+            }
+        }
+    }
+}

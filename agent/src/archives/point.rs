@@ -1,0 +1,154 @@
+//! What a point has of one source with a snapshot, read back; and the same items as a safety file.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use agent_archive::{Product, Snapshot};
+use bundle::{Item, ItemKind};
+use proto_types::Code;
+use zeroize::Zeroizing;
+
+use super::taken::file_of;
+use super::{Origin, ServerError, Spool, TOKEN, Taken, Token, blocking, refusal, token_of};
+use crate::opened::OpenedPoint;
+use crate::progress::Progress;
+use crate::restore::{
+    Choice, Fit, Kept, Request, RestoreError, SafetyFile, content_of, contents, path_among,
+};
+use crate::sources::list_all;
+
+/// Pieces that are fetched together: 16 MiB at most.
+const PIECES_AT_ONCE: usize = 16;
+
+/// Whether an item says that its source is at home where `is_home` says.
+pub(crate) fn fit(item: &Item, is_home: fn(&Origin) -> bool) -> Fit {
+    if Origin::of(item).is_some_and(|origin| is_home(&origin)) { Fit::Home } else { Fit::Never }
+}
+
+/// One source of a point.
+pub(crate) struct Share<'p> {
+    pub(crate) point: &'p OpenedPoint,
+    pub(crate) origin: Origin,
+    pub(crate) request: Request,
+    root: &'p Item,
+}
+
+impl<'p> Share<'p> {
+    /// The one that is chosen.
+    pub(crate) fn of(
+        point: &'p OpenedPoint,
+        request: Request,
+        is_home: fn(&Origin) -> bool,
+    ) -> Result<Self, RestoreError> {
+        let items = point.manifest().items.iter().filter(|item| request.choice.names(item));
+        let roots = items.filter_map(|item| Some((item, Origin::of(item).filter(is_home)?)));
+        match <[_; 1]>::try_from(roots.collect::<Vec<_>>()) {
+            Ok([(root, origin)]) => Ok(Self { point, origin, request, root }),
+            Err(roots) if roots.is_empty() => Err(RestoreError::NothingMatches),
+            Err(roots) => {
+                let names: Vec<&str> = roots.iter().map(|(root, _)| &*root.key.source).collect();
+                let words = format!("the point has several of them: {}", names.join(", "));
+                Err(refusal(Code::InvalidArgument, words, "choose one with --source"))
+            }
+        }
+    }
+
+    /// Whether all of it is wanted, and not some of what is in its snapshot.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.request.choice.is_whole()
+    }
+
+    /// What says whether something of a name in its snapshot is wanted.
+    pub(crate) fn chooser(&self) -> impl Fn(&[u8]) -> bool + Send + use<> {
+        let Choice { include, exclude, .. } = self.request.choice.clone();
+        let source = (self.point.manifest().proofs.len() > 1).then(|| path_among(self.root, true));
+        move |path| {
+            let among = source.as_ref().map(|source| [source, &b"/"[..], path].concat());
+            let [is_in, is_out] = [&include, &exclude].map(|patterns| {
+                patterns.matches(path) || among.as_ref().is_some_and(|path| patterns.matches(path))
+            });
+            (include.is_empty() || is_in) && !is_out
+        }
+    }
+
+    /// Refuses patterns that match none of its records, before its snapshot is fetched. A point that was made without
+    /// keys has none.
+    pub(crate) fn require_a_record(&self) -> Result<(), RestoreError> {
+        let records = self.items().filter(|(_, item)| item.kind == ItemKind::Record);
+        let mut paths =
+            records.map(|(_, item)| &item.key.path).filter(|p| !p.is_empty()).peekable();
+        let is_chosen = self.chooser();
+        match paths.peek().is_none() || paths.any(|path| is_chosen(path)) {
+            true => Ok(()),
+            false => Err(RestoreError::NothingMatches),
+        }
+    }
+
+    fn items(&self) -> impl Iterator<Item = (usize, &'p Item)> {
+        let all = self.point.manifest().items.iter().enumerate();
+        all.filter(|(_, item)| item.key.source == self.root.key.source)
+    }
+
+    fn item(&self, name: &str) -> Option<(usize, &'p Item)> {
+        self.items().find(|(_, item)| item.key.path == name.as_bytes())
+    }
+
+    /// One of its small files.
+    pub(crate) async fn file(
+        &self,
+        name: &str,
+    ) -> Result<Option<Zeroizing<Vec<u8>>>, RestoreError> {
+        let Some((place, _)) = self.item(name) else { return Ok(None) };
+        Ok(contents(self.point, &[place]).await?.remove(&place))
+    }
+
+    /// The token that its snapshot was taken with.
+    pub(crate) async fn token(&self) -> Result<Option<Token>, RestoreError> {
+        Ok(self.file(TOKEN).await?.and_then(|bytes| token_of(&String::from_utf8_lossy(&bytes))))
+    }
+
+    /// Fetches its snapshot into a spool, and reads it to its end.
+    pub(crate) async fn snapshot(&self) -> Result<Snapshot, RestoreError> {
+        let found =
+            [Product::Vault, Product::Consul].into_iter().find_map(|p| self.item(file_of(p)));
+        let Some((_, item)) = found else {
+            let remedy = "choose what is to come back with --include, as '**' for all that it has";
+            return Err(refusal(Code::InvalidArgument, "the point has no snapshot", remedy));
+        };
+        let mut spool = Spool::begin(&std::env::temp_dir()).map_err(ServerError::Spool)?;
+        for pieces in item.content.chunks(PIECES_AT_ONCE) {
+            let bytes = content_of(self.point, pieces).await?;
+            let written = blocking(move || spool.write_all(&bytes).map(|()| spool)).await;
+            spool = written.map_err(ServerError::Spool)?;
+        }
+        let bytes = spool.finish().map_err(ServerError::Spool)?;
+        Ok(blocking(|| Snapshot::check(bytes)).await?)
+    }
+
+    /// Where safety files go.
+    pub(crate) fn safety_directory(&self) -> PathBuf {
+        self.request.safety_directory.clone().unwrap_or_else(|| ".".into())
+    }
+}
+
+/// Makes a safety file of what a target has now (invariant P1).
+pub(crate) async fn keep(
+    point: &OpenedPoint,
+    directory: &Path,
+    target: &str,
+    taken: Taken,
+    progress: &Arc<dyn Progress>,
+) -> Result<Option<Kept>, RestoreError> {
+    let file = SafetyFile::begin(point, directory, target.as_ref(), progress).await?;
+    let made = point.env().blocking("make a safety file", move || {
+        let (entries, _) = list_all(&taken).map_err(|e| RestoreError::SafetySeal(e.into()))?;
+        let output = file.seal(Arc::new(taken), entries)?;
+        if output.lost.contains(&true) {
+            let words = "the safety file could not be made, so nothing was changed";
+            return Err(refusal(Code::LocalIo, words, "see that the disk of TMPDIR works"));
+        }
+        file.finish(output)
+    });
+    Ok(Some(Kept::File(made.await??)))
+}

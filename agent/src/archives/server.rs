@@ -1,0 +1,385 @@
+//! HTTP to one server of Vault or Consul. No redirect is followed and no proxy is asked: a token goes where it was
+//! meant to. Bodies are never logged.
+
+use std::io::{Read, Write};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent_archive::{Bytes, Product, Snapshot};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use proto_types::Code;
+use reqwest::{Body, Certificate, Client, Identity, RequestBuilder, Response, Url};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+use super::{Spool, blocking};
+use crate::shown::plain;
+
+const CONNECT: Duration = Duration::from_secs(5);
+/// Of what a server knows without asking anybody.
+const SOON: Duration = Duration::from_secs(5);
+/// While Vault takes in a snapshot it lets everything wait.
+const ANSWER: Duration = Duration::from_secs(60);
+const UPLOAD: Duration = Duration::from_secs(3600);
+/// Before its first byte a server goes through all of its state: so many times as long as between two.
+const FIRST_BYTE_STALLS: u32 = 12;
+/// Between the network and the disk: some megabytes.
+const CHUNKS_MAX: usize = 16;
+const CHUNK: u64 = 256 << 10;
+const WORDS_MAX: usize = 300;
+
+pub(crate) type Token = Zeroizing<String>;
+
+/// How one server is reached.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Endpoint {
+    /// With its scheme.
+    pub address: String,
+    /// PEM; none: this machine's authorities.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
+    /// The name in its certificate, where that is not the one in the address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server_name: Option<String>,
+    /// Whether its owner said that any certificate will do.
+    #[serde(skip)]
+    pub is_unverified: bool,
+    /// A certificate with its key, PEM.
+    #[serde(skip)]
+    pub identity: Option<Zeroizing<String>>,
+}
+
+impl Endpoint {
+    /// The same at another address.
+    pub(crate) fn at(&self, address: &str) -> Self {
+        Self { address: address.to_owned(), ..self.clone() }
+    }
+
+    pub(crate) fn url(&self) -> Result<Url, ServerError> {
+        url(&self.address)
+    }
+}
+
+/// Why a server did not do what it was asked to.
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    /// It cannot be asked so.
+    #[error("{0}")]
+    Config(String),
+    /// It does not answer, or not to the end.
+    #[error("{address} does not answer: {why}")]
+    Silent {
+        /// Which.
+        address: String,
+        /// As the system says it.
+        why: String,
+    },
+    /// It says no.
+    #[error("{address} answers {}: {words}", status.as_u16())]
+    Refused {
+        /// Which.
+        address: String,
+        /// Its status.
+        status: StatusCode,
+        /// Its words.
+        words: String,
+    },
+    /// This machine's disk does not take what it sends.
+    #[error("a snapshot cannot be written into the spool: {0}")]
+    Spool(#[source] std::io::Error),
+}
+
+impl ServerError {
+    /// The stable code of this error.
+    #[must_use]
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Config(_) => Code::InvalidConfig,
+            _ if self.is_forbidden() => Code::PermissionDenied,
+            Self::Refused { status, .. } if status.is_client_error() => Code::InvalidArgument,
+            Self::Silent { .. } | Self::Refused { .. } => Code::Unavailable,
+            Self::Spool(error) if error.kind() == std::io::ErrorKind::StorageFull => Code::NoSpace,
+            Self::Spool(_) => Code::LocalIo,
+        }
+    }
+
+    /// Whether the token is unknown there, or may not do it.
+    pub(crate) fn is_forbidden(&self) -> bool {
+        matches!(self, Self::Refused { status, .. } if matches!(status.as_u16(), 401 | 403))
+    }
+}
+
+pub(super) fn url(address: &str) -> Result<Url, ServerError> {
+    let is_plain = |url: &Url| {
+        ["http", "https"].contains(&url.scheme()) && url.username().is_empty() && url.has_host()
+    };
+    Url::parse(address.trim()).ok().filter(is_plain).ok_or_else(|| {
+        ServerError::Config(format!(
+            "{address:?} is no address: write https://HOST:PORT, or http://"
+        ))
+    })
+}
+
+/// What a server said.
+pub(crate) struct Answer {
+    address: String,
+    pub(crate) status: StatusCode,
+    pub(crate) body: Zeroizing<Vec<u8>>,
+}
+
+impl Answer {
+    pub(crate) fn is_not_found(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND
+    }
+
+    fn refusal(&self, words: &str) -> ServerError {
+        let words = words.split_whitespace().collect::<Vec<_>>().join(" ");
+        let words = plain(&words.chars().take(WORDS_MAX).collect::<String>());
+        ServerError::Refused { address: self.address.clone(), status: self.status, words }
+    }
+
+    /// Refuses all but success.
+    pub(crate) fn ok(self) -> Result<Self, ServerError> {
+        #[derive(Deserialize)]
+        struct Errors {
+            errors: Vec<String>,
+        }
+        match serde_json::from_slice::<Errors>(&self.body) {
+            _ if self.status.is_success() => Ok(self),
+            Ok(Errors { errors }) => Err(self.refusal(&errors.join("; "))),
+            Err(_) => Err(self.refusal(&String::from_utf8_lossy(&self.body))),
+        }
+    }
+
+    /// Its body, whatever its status.
+    pub(crate) fn body<T: DeserializeOwned>(&self) -> Result<T, ServerError> {
+        let other = |_| self.refusal("that is not the answer of such a server");
+        serde_json::from_slice(&self.body).map_err(other)
+    }
+
+    /// The body of a success.
+    pub(crate) fn json<T: DeserializeOwned>(self) -> Result<T, ServerError> {
+        self.ok()?.body()
+    }
+}
+
+/// One server. Calls that follow each other take the same connection, and so come to the same one behind a Service.
+#[derive(Clone)]
+pub(crate) struct Server {
+    client: Client,
+    base: Url,
+    pub(crate) endpoint: Endpoint,
+    product: Product,
+}
+
+impl Server {
+    /// Asks it nothing yet.
+    pub(crate) async fn new(endpoint: &Endpoint, product: Product) -> Result<Self, ServerError> {
+        proto::tls::install_crypto_provider();
+        let mut base = endpoint.url()?;
+        let unusable =
+            |what: &str| ServerError::Config(format!("{what} is not the PEM it should be"));
+        let mut client = Client::builder()
+            .no_proxy()
+            .http1_only()
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(CONNECT)
+            .user_agent(concat!("strongroom/", env!("CARGO_PKG_VERSION")))
+            .tls_danger_accept_invalid_certs(endpoint.is_unverified);
+        if let Some(ca) = &endpoint.ca {
+            let all =
+                Certificate::from_pem_bundle(ca.as_bytes()).ok().filter(|all| !all.is_empty());
+            client = client.tls_certs_only(all.ok_or_else(|| unusable("the CA"))?);
+        } else if base.scheme() == "http" {
+            // An image may have no authorities at all.
+            client = client.tls_certs_only([]);
+        }
+        if let Some(pem) = &endpoint.identity {
+            let identity = Identity::from_pem(pem.as_bytes());
+            client = client.identity(identity.map_err(|_| unusable("the certificate or its key"))?);
+        }
+        if let Some(name) = endpoint.server_name.as_ref().filter(|_| base.scheme() == "https") {
+            let (host, port) = (base.host_str().unwrap_or_default(), base.port_or_known_default());
+            let found = tokio::net::lookup_host(format!("{host}:{}", port.unwrap_or(443))).await;
+            let found: Vec<SocketAddr> = found.map_err(|error| silent(endpoint, &error))?.collect();
+            client = client.resolve_to_addrs(name, &found);
+            if base.set_host(Some(name)).is_err() || base.domain().is_none() {
+                return Err(ServerError::Config(format!("{name:?} is no name of a host")));
+            }
+        }
+        let client = client.build().map_err(|error| ServerError::Config(cause(&error)))?;
+        Ok(Self { client, base, endpoint: endpoint.clone(), product })
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        &self.endpoint.address
+    }
+
+    /// A request to a path below `/v1/`, each part of which is taken letter by letter.
+    pub(crate) fn request(&self, method: Method, path: &str, token: Option<&Token>) -> Request<'_> {
+        let mut url = self.base.clone();
+        if let Ok(mut parts) = url.path_segments_mut() {
+            parts.pop_if_empty().push("v1").extend(path.split('/'));
+        }
+        Request { server: self, method, url, token: token.cloned(), body: None, patience: ANSWER }
+    }
+
+    pub(crate) async fn get(
+        &self,
+        path: &str,
+        token: Option<&Token>,
+    ) -> Result<Answer, ServerError> {
+        self.request(Method::GET, path, token).send().await
+    }
+
+    pub(crate) async fn post(
+        &self,
+        path: &str,
+        token: Option<&Token>,
+        body: &impl Serialize,
+    ) -> Result<Answer, ServerError> {
+        self.request(Method::POST, path, token).json(body).send().await
+    }
+
+    /// What it says without a token, and at once if it runs.
+    pub(crate) async fn look(&self, path: &str) -> Result<Answer, ServerError> {
+        self.request(Method::GET, path, None).soon().send().await
+    }
+
+    async fn answer(&self, response: Response) -> Result<Answer, ServerError> {
+        let status = response.status();
+        let body = response.bytes().await.map_err(|error| silent(&self.endpoint, &error))?;
+        Ok(Answer { address: self.address().to_owned(), status, body: Zeroizing::new(body.into()) })
+    }
+
+    fn stalled(&self, what: &str, after: Duration) -> ServerError {
+        let why = format!("{what} for {} s", after.as_secs());
+        ServerError::Silent { address: self.address().to_owned(), why }
+    }
+}
+
+/// The innermost one: the others name the URL, which may name a secret.
+fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    plain(&causes.last().map(ToString::to_string).unwrap_or_default())
+}
+
+fn silent(endpoint: &Endpoint, error: &(dyn std::error::Error + 'static)) -> ServerError {
+    ServerError::Silent { address: endpoint.address.clone(), why: cause(error) }
+}
+
+/// One that is being made.
+pub(crate) struct Request<'s> {
+    server: &'s Server,
+    method: Method,
+    url: Url,
+    token: Option<Token>,
+    body: Option<Body>,
+    patience: Duration,
+}
+
+impl Request<'_> {
+    pub(crate) fn query(mut self, name: &str, value: impl ToString) -> Self {
+        self.url.query_pairs_mut().append_pair(name, &value.to_string());
+        self
+    }
+
+    pub(crate) fn bytes(self, body: Vec<u8>) -> Self {
+        Self { body: Some(body.into()), ..self }
+    }
+
+    pub(crate) fn json(self, body: &impl Serialize) -> Self {
+        self.bytes(serde_json::to_vec(body).unwrap_or_default())
+    }
+
+    /// Waits for seconds only.
+    pub(crate) fn soon(self) -> Self {
+        Self { patience: SOON, ..self }
+    }
+
+    fn built(self) -> RequestBuilder {
+        let mut request = self.server.client.request(self.method, self.url);
+        if let Some(mut token) = self.token.and_then(|token| HeaderValue::from_str(&token).ok()) {
+            token.set_sensitive(true);
+            request = match self.server.product {
+                Product::Vault => request.header("x-vault-token", token),
+                Product::Consul => request.header("x-consul-token", token),
+            };
+        }
+        // Vault's own proxy wants it.
+        request.header("x-vault-request", "true").body(self.body.unwrap_or_default())
+    }
+
+    pub(crate) async fn send(self) -> Result<Answer, ServerError> {
+        let (server, patience) = (self.server, self.patience);
+        let response = self.built().timeout(patience).send().await;
+        server.answer(response.map_err(|error| silent(&server.endpoint, &error))?).await
+    }
+
+    /// Reads a snapshot as fast as it comes, into a spool in `directory`. Where nothing moves for `stall`, in the
+    /// network or on this machine's disk, the connection is closed: while a leader sends, it cannot step down, and
+    /// whatever comes after that wish waits with it.
+    pub(crate) async fn download(
+        self,
+        directory: &Path,
+        stall: Duration,
+    ) -> Result<(HeaderMap, Arc<dyn Bytes>), ServerError> {
+        let server = self.server;
+        let mut spool = Spool::begin(directory).map_err(ServerError::Spool)?;
+        let first = stall * FIRST_BYTE_STALLS;
+        let response = timeout(first, self.built().send()).await;
+        let response = response.map_err(|_| server.stalled("it sent nothing", first))?;
+        let mut response = response.map_err(|error| silent(&server.endpoint, &error))?;
+        if response.status() != StatusCode::OK {
+            let answer = timeout(stall, server.answer(response)).await;
+            let answer = answer.map_err(|_| server.stalled("it sent nothing", stall))??.ok()?;
+            return Err(answer.refusal("it sent no snapshot"));
+        }
+        let headers = response.headers().clone();
+        let (sender, mut chunks) = mpsc::channel::<bytes::Bytes>(CHUNKS_MAX);
+        let writing = blocking(move || {
+            while let Some(chunk) = chunks.blocking_recv() {
+                spool.write_all(&chunk)?;
+            }
+            spool.finish()
+        });
+        let reading = async move {
+            loop {
+                let chunk = timeout(stall, response.chunk()).await;
+                let chunk = chunk.map_err(|_| server.stalled("it sent nothing more", stall))?;
+                let Some(chunk) = chunk.map_err(|error| silent(&server.endpoint, &error))? else {
+                    return Ok(());
+                };
+                match timeout(stall, sender.send(chunk)).await {
+                    Ok(Ok(())) => {}
+                    // The writer says why it ended.
+                    Ok(Err(_)) => return Ok(()),
+                    Err(_) => return Err(ServerError::Spool(std::io::ErrorKind::TimedOut.into())),
+                }
+            }
+        };
+        let written = async { writing.await.map_err(ServerError::Spool) };
+        let ((), bytes) = futures::future::try_join(reading, written).await?;
+        Ok((headers, bytes))
+    }
+
+    /// Sends a snapshot, if it is exactly as this product writes them: Vault ends at one that lacks a member.
+    pub(crate) async fn upload(self, snapshot: &Snapshot) -> Result<Answer, ServerError> {
+        let exact = snapshot.require_exact(self.server.product);
+        exact.map_err(|flaw| ServerError::Config(format!("the snapshot is not sent: {flaw}")))?;
+        let from = snapshot.bytes().open().map_err(ServerError::Spool)?;
+        let chunks = futures::stream::try_unfold(from, |mut from| {
+            blocking(move || {
+                let mut chunk = Vec::new();
+                from.by_ref().take(CHUNK).read_to_end(&mut chunk)?;
+                Ok::<_, std::io::Error>((!chunk.is_empty()).then_some((chunk, from)))
+            })
+        });
+        Self { body: Some(Body::wrap_stream(chunks)), patience: UPLOAD, ..self }.send().await
+    }
+}

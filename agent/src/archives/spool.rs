@@ -1,0 +1,49 @@
+//! Where a snapshot waits while it is judged: sealed, in a file without a name, which is gone with this process
+//! however that ends.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use agent_archive::Bytes;
+use agent_archive::spool::{Key, Sealer};
+use proto_types::env::SystemRandom;
+
+use super::file::FromStart;
+
+/// One that is being written.
+pub(crate) struct Spool(Sealer<File>);
+
+struct Spooled {
+    file: Arc<File>,
+    key: Key,
+}
+
+impl Spool {
+    pub(crate) fn begin(directory: &Path) -> io::Result<Self> {
+        Ok(Self(Sealer::new(tempfile::tempfile_in(directory)?, &SystemRandom)))
+    }
+
+    pub(crate) fn finish(self) -> io::Result<Arc<dyn Bytes>> {
+        let (file, key) = self.0.finish()?;
+        Ok(Arc::new(Spooled { file: Arc::new(file), key }))
+    }
+}
+
+impl Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.add(bytes).map(|()| bytes.len())
+    }
+
+    /// Nobody reads it before it is finished, nor after a crash.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Bytes for Spooled {
+    fn open(&self) -> io::Result<Box<dyn Read + Send>> {
+        Ok(self.key.opener(Box::new(FromStart::of(self.file.clone()))))
+    }
+}

@@ -1,0 +1,208 @@
+//! A snapshot that counts, as the items of a source: the archive, its keys, and a record for each thing in it that
+//! people know by name. `docs/formats.md` has them.
+
+use std::collections::BTreeMap;
+
+use agent_archive::{Mark, Product, Snapshot};
+use bundle::{FileTime, Item, ItemKind, Xattr};
+use zeroize::Zeroizing;
+
+use super::Origin;
+use crate::sources::{
+    Attributes, End, Entry, Held, Items, Listing, Name, PieceData, Place, ReadError, Reading,
+    Source, SourceError, Trouble, Troubles, Version,
+};
+
+/// The keys that open a snapshot, or that its servers need.
+pub(crate) const KEYS: &str = "keys.json";
+/// The token that it was taken with.
+pub(crate) const TOKEN: &str = "token";
+/// Attributes of a record, in the order of their names.
+const ABOUT: &str = "about";
+const MARK: &str = "mark";
+const OF: &str = "of";
+pub(super) const ORIGIN: &str = "origin";
+
+/// What is within snapshots.
+pub(crate) const ITEMS: Items = Items { kind: ItemKind::Record, is_called };
+
+fn is_called(path: &[u8], name: Name<'_>) -> bool {
+    name.namespaces.is_empty() && (path == name.text.as_bytes() || name.pattern.matches(path))
+}
+
+/// What the archive of a product is called among the items.
+pub(super) const fn file_of(product: Product) -> &'static str {
+    match product {
+        Product::Vault => "vault.snap",
+        Product::Consul => "consul.snap",
+    }
+}
+
+pub(super) fn attribute<'i>(item: &'i Item, name: &str) -> Option<&'i [u8]> {
+    let found = item.xattrs.iter().find(|xattr| xattr.name == name.as_bytes());
+    found.map(|xattr| &xattr.value[..])
+}
+
+/// What a record says of itself, as its versions; none of other items.
+#[must_use]
+pub fn about(item: &Item) -> Option<String> {
+    let about = attribute(item, ABOUT).filter(|_| item.kind == ItemKind::Record)?;
+    Some(String::from_utf8_lossy(about).into_owned())
+}
+
+/// Whether an item is a secret, a mount or a key of this product.
+#[must_use]
+pub fn is_record_of(item: &Item, product: Product) -> bool {
+    item.kind == ItemKind::Record && attribute(item, OF) == Some(product.name().as_bytes())
+}
+
+/// Something in a snapshot.
+pub(crate) struct Record {
+    /// None of the root, which stands for all of it.
+    pub(crate) of: Option<Product>,
+    /// For people; never a value.
+    pub(crate) about: String,
+    pub(crate) mark: Mark,
+    pub(crate) modified_ms: Option<u64>,
+}
+
+enum Content {
+    Snapshot(Box<Snapshot>),
+    Key(Zeroizing<Vec<u8>>),
+    Record(Record),
+}
+
+/// The items of one snapshot.
+pub(crate) struct Taken {
+    name: String,
+    origin: Vec<u8>,
+    contents: BTreeMap<Vec<u8>, Content>,
+    troubles: Troubles,
+    keys_stay: bool,
+}
+
+impl Taken {
+    /// With its root alone.
+    pub(crate) fn new(name: &str, origin: &Origin, about: String) -> Self {
+        let root =
+            Content::Record(Record { of: None, about, mark: Mark::default(), modified_ms: None });
+        Self {
+            name: name.to_owned(),
+            origin: serde_json::to_vec(origin).unwrap_or_default(),
+            contents: BTreeMap::from([(Vec::new(), root)]),
+            troubles: Vec::new(),
+            keys_stay: false,
+        }
+    }
+
+    pub(crate) fn add_snapshot(&mut self, snapshot: Snapshot) {
+        self.contents
+            .insert(file_of(snapshot.product).into(), Content::Snapshot(Box::new(snapshot)));
+    }
+
+    /// Adds a file that goes into the key bundle.
+    pub(crate) fn add_key(&mut self, name: &str, bytes: Zeroizing<Vec<u8>>) {
+        self.contents.insert(name.into(), Content::Key(bytes));
+    }
+
+    /// Its path has a `/`, which those of files have not.
+    pub(crate) fn add_record(&mut self, path: impl Into<Vec<u8>>, record: Record) {
+        self.contents.insert(path.into(), Content::Record(record));
+    }
+
+    /// `why` is for this machine's owner.
+    pub(crate) fn add_trouble(&mut self, trouble: Trouble, why: impl ToString) {
+        let why = why.to_string();
+        tracing::warn!(
+            source = self.name,
+            finding = trouble.details().finding.name,
+            why,
+            "a source needs somebody"
+        );
+        self.troubles.push((trouble, why.into_bytes()));
+    }
+
+    /// The last point's keys are still those of its snapshot.
+    pub(crate) const fn keep_last_keys(&mut self) {
+        self.keys_stay = true;
+    }
+
+    fn end(&self, path: &[u8], record: &Record) -> End {
+        let origin = path.is_empty().then_some((ORIGIN, &self.origin[..]));
+        let of = record.of.map(|product| (OF, product.name().as_bytes()));
+        let all = [(ABOUT, record.about.as_bytes()), (MARK, &record.mark)];
+        let all = all.into_iter().chain(of).chain(origin);
+        let xattr =
+            |(name, value): (&str, &[u8])| Xattr { name: name.into(), value: value.to_vec() };
+        let xattrs: Vec<Xattr> = all.map(xattr).collect();
+        let mut hasher = blake3::Hasher::new();
+        xattrs.iter().for_each(|xattr| _ = hasher.update(&xattr.value));
+        let digest = hasher.finalize();
+        let version = Version::new(std::array::from_fn(|place| digest.as_bytes()[place]));
+        let millis = record.modified_ms.unwrap_or(0);
+        let modified = FileTime {
+            seconds: i64::try_from(millis / 1000).unwrap_or(0),
+            nanos: u32::try_from(millis % 1000 * 1_000_000).unwrap_or(0),
+        };
+        let attributes = Attributes { modified, ..Attributes::PRIVATE };
+        End { attributes, xattrs, ..End::of(Some(version)) }
+    }
+}
+
+impl Source for Taken {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<Listing, SourceError> {
+        for (path, content) in &self.contents {
+            let (kind, size, place, end) = match content {
+                Content::Snapshot(snapshot) => {
+                    // Vault seals its values itself.
+                    let is_clear = snapshot.product == Product::Consul;
+                    let place = if is_clear { Place::Secret } else { Place::Config };
+                    (ItemKind::File, snapshot.archive.meta.size, place, End::of(None))
+                }
+                Content::Key(bytes) => {
+                    (ItemKind::File, bytes.len() as u64, Place::KeyBundle, End::of(None))
+                }
+                Content::Record(record) => {
+                    (ItemKind::Record, 0, Place::Config, self.end(path, record))
+                }
+            };
+            let End { attributes, version, .. } = end;
+            found(Entry { path: path.clone(), kind, size, attributes, version, place, bond: None });
+        }
+        let mut listing = Listing { troubles: self.troubles.clone(), ..Listing::default() };
+        if self.keys_stay {
+            listing.unknown.add(KEYS.into());
+        }
+        Ok(listing)
+    }
+
+    /// Whatever fails here leaves nothing of the source in the point: no archive is ever beside other keys than its own.
+    fn read(&self, entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError> {
+        Ok(match self.contents.get(&entry.path).ok_or(ReadError::OutOfReach)? {
+            Content::Snapshot(snapshot) => Box::new(snapshot.pieces().map_err(lost)?),
+            Content::Key(bytes) => Box::new(Held::new(bytes.clone(), End::of(None))),
+            Content::Record(record) => {
+                Box::new(Held::new(Zeroizing::default(), self.end(&entry.path, record)))
+            }
+        })
+    }
+}
+
+fn lost(flaw: agent_archive::Flaw) -> ReadError {
+    tracing::warn!(%flaw, "a snapshot cannot be read out of the spool");
+    ReadError::OutOfReach
+}
+
+impl Reading for agent_archive::Pieces {
+    fn piece(&mut self) -> Result<Option<PieceData>, ReadError> {
+        Ok(Self::piece(self).map_err(lost)?.map(PieceData::Bytes))
+    }
+
+    fn end(&mut self) -> Result<End, ReadError> {
+        Ok(End::of(None))
+    }
+}

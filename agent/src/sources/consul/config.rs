@@ -1,0 +1,86 @@
+//! A Consul as a source in `agent.toml`.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use serde::Deserialize;
+use tokio::runtime::Handle;
+use toml::de::Error;
+
+use super::{finding_kinds, source};
+use crate::archives::{Addresses, ITEMS, Patience, TlsFiles};
+use crate::sources::{Kind, Opening, Said, Settings, Source, SourceError, Table};
+
+/// The servers of one datacenter of Consul.
+pub(crate) const KIND: Kind = Kind {
+    name: "consul",
+    read,
+    troubles: &[finding_kinds::NO_GOSSIP_KEY],
+    items: Some(ITEMS),
+    parts: None,
+    identity: None,
+    findings: finding_kinds::ALL,
+};
+
+/// A Consul as a source.
+#[derive(Debug, Clone)]
+pub struct ConsulConfig {
+    pub(super) addresses: Vec<String>,
+    pub(super) tls: TlsFiles,
+    pub(super) token_file: Option<PathBuf>,
+    pub(super) patience: Patience,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Keys {
+    address: Option<Addresses>,
+    ca: Option<PathBuf>,
+    server_name: Option<String>,
+    certificate: Option<PathBuf>,
+    key: Option<PathBuf>,
+    token_file: Option<PathBuf>,
+    wait_seconds: Option<u64>,
+    stall_seconds: Option<u64>,
+}
+
+fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
+    let Keys {
+        address,
+        ca,
+        server_name,
+        certificate,
+        key,
+        token_file,
+        wait_seconds,
+        stall_seconds,
+    } = table.keys()?;
+    let addresses = Addresses::checked(address, table);
+    if addresses.is_empty() {
+        table.problem("address", "name a server or an agent of Consul, as \"https://HOST:8501\"");
+    }
+    Ok(Arc::new(ConsulConfig {
+        addresses,
+        tls: TlsFiles { ca, certificate, key, server_name }.checked(table),
+        token_file: token_file.map(|path| table.base.join(path)),
+        patience: Patience::checked(wait_seconds, stall_seconds, table),
+    }))
+}
+
+impl Settings for ConsulConfig {
+    fn say(&self, said: &mut Said) {
+        let Self { addresses, tls, token_file, patience: _ } = self;
+        addresses.iter().for_each(|address| said.is("address", address));
+        tls.say(said);
+        said.is("token_file", token_file.as_deref().unwrap_or("".as_ref()));
+    }
+
+    fn is_costly(&self) -> bool {
+        true
+    }
+
+    fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
+        let taken = Handle::current().block_on(source::take(name, self, opening));
+        Ok(Arc::new(taken.map_err(|miss| miss.of_source(name))?))
+    }
+}

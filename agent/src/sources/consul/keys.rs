@@ -1,0 +1,39 @@
+//! What a point says of Consul's keys, and the file with what its servers need beside a snapshot. Pure.
+
+use agent_archive::Product;
+use agent_archive::consul::Key;
+use proto_types::count;
+use serde::{Deserialize, Serialize};
+use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
+
+use crate::archives::Record;
+
+/// Before the name of each key in a point, as in Consul's API: any name may be a key's.
+pub(super) const FOLDER: &str = "kv/";
+
+pub(super) fn path_of(key: &Key) -> Vec<u8> {
+    [FOLDER.as_bytes(), &key.name].concat()
+}
+
+pub(super) fn record_of(key: &Key) -> Record {
+    let flags = if key.flags == 0 { String::new() } else { format!(", flags {}", key.flags) };
+    let about = format!("key of {}{flags}", count(key.value.len() as u64, "byte"));
+    Record { of: Some(Product::Consul), about, mark: key.mark(), modified_ms: None }
+}
+
+/// `keys.json` of a Consul.
+#[derive(Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
+pub(super) struct KeyFile {
+    /// None where there are no ACLs.
+    pub(super) acl_bootstrap_token: Option<String>,
+    /// In base64, as `encrypt` takes one; the one in use first, where Consul says which that is.
+    pub(super) gossip_keys: Vec<String>,
+}
+
+impl KeyFile {
+    pub(super) fn bytes(&self) -> Zeroizing<Vec<u8>> {
+        let mut bytes = Zeroizing::new(serde_json::to_vec_pretty(self).unwrap_or_default());
+        bytes.push(b'\n');
+        bytes
+    }
+}

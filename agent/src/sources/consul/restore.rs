@@ -1,0 +1,108 @@
+//! A Consul as a target. Keys that are chosen go back by its API (`keys`); with nothing chosen, its whole state is
+//! replaced (`state`).
+
+mod keys;
+mod state;
+
+use bundle::Item;
+use proto_types::Code;
+use zeroize::Zeroizing;
+
+use super::keys::KeyFile;
+use super::{KIND, take};
+use crate::archives::{self, Endpoint, KEYS, Origin, Server, Share, TlsFiles, Token, refusal};
+use crate::opened::OpenedPoint;
+use crate::restore::{Fit, Part, Policy, Request, RestoreError, Step, Target};
+
+/// A Consul. What is not said here is as the point has it.
+#[derive(Default)]
+pub struct Consul {
+    /// Of a server or an agent.
+    pub address: Option<String>,
+    /// How it is known.
+    pub tls: TlsFiles,
+    /// None: the point's bootstrap token.
+    pub token: Option<Zeroizing<String>>,
+}
+
+fn is_home(origin: &Origin) -> bool {
+    !origin.consul.is_empty()
+}
+
+/// A Consul that answers.
+struct Reached {
+    server: Server,
+    /// None: it needs none, or none is at hand.
+    token: Option<Token>,
+    /// Those of the point's state.
+    past: Vec<Token>,
+}
+
+impl Consul {
+    async fn reach(&self, share: &Share<'_>) -> Result<Reached, RestoreError> {
+        let known = &share.origin.consul;
+        let endpoints = match &self.address {
+            None => known.clone(),
+            Some(address) => {
+                let named = Endpoint::default().at(address);
+                let is_it = |endpoint: &&Endpoint| endpoint.url().ok() == named.url().ok();
+                vec![known.iter().find(is_it).cloned().unwrap_or(named)]
+            }
+        };
+        let endpoints: Result<Vec<_>, _> =
+            endpoints.into_iter().map(|of| self.tls.over(of)).collect();
+        let server = take::reach(&endpoints?).await?;
+        let file = share
+            .file(KEYS)
+            .await?
+            .and_then(|bytes| serde_json::from_slice::<KeyFile>(&bytes).ok());
+        let bootstrap = file.and_then(|file| file.acl_bootstrap_token.clone().map(Token::new));
+        let past: Vec<Token> = bootstrap.into_iter().chain(share.token().await?).collect();
+        let mut token = self.token.clone();
+        for candidate in past.iter().filter(|_| self.token.is_none()) {
+            if server.get("acl/token/self", Some(candidate)).await?.status.is_success() {
+                token = Some(candidate.clone());
+                break;
+            }
+        }
+        Ok(Reached { server, token, past })
+    }
+}
+
+fn forbidden(what: &str) -> RestoreError {
+    let remedy = "give one by CONSUL_HTTP_TOKEN or --consul-token-file; a new cluster gets its first by `consul acl bootstrap`";
+    refusal(
+        Code::PermissionDenied,
+        format!("no token at hand may {what} there: nothing was changed"),
+        remedy,
+    )
+}
+
+impl Target for Consul {
+    fn kind(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn knows(&self, policy: Policy) -> bool {
+        policy != Policy::Recreate
+    }
+
+    fn fit(&self, item: &Item) -> Fit {
+        archives::fit(item, is_home)
+    }
+
+    fn plan<'a>(
+        &'a self,
+        point: &'a OpenedPoint,
+        request: Request,
+    ) -> Step<'a, Box<dyn Part + 'a>> {
+        Box::pin(async move {
+            let share = Share::of(point, request, is_home)?;
+            let (kept, reached) = (share.file(keys::FILE).await?, self.reach(&share).await?);
+            Ok(match share.is_whole() && kept.is_none() {
+                true => Box::new(state::plan(share, reached).await?) as Box<dyn Part>,
+                false => Box::new(keys::plan(share, reached, kept).await?),
+            })
+        })
+    }
+}

@@ -1,0 +1,170 @@
+//! The whole state back into Consul, which answers when it has taken it in. Before and after, a snapshot of its own is
+//! taken: the one is kept, the other compared.
+
+use std::collections::BTreeMap;
+
+use agent_archive::{Flaw, Mark, Product, Snapshot};
+use http::Method;
+use proto_types::Code;
+
+use super::super::keys::path_of;
+use super::super::{source, take};
+use super::{KIND, Reached, forbidden};
+use crate::archives::{self, Line, Miss, Patience, Share, Token, blocking};
+use crate::restore::{
+    Action, Difference, Kept, Outcome, Part, Planned, Report, RestoreError, Run, SafetyFile, Step,
+};
+
+/// A snapshot with the marks of its keys.
+struct Seen {
+    snapshot: Snapshot,
+    marks: BTreeMap<Vec<u8>, Mark>,
+    /// Its bootstrap token.
+    token: Option<Token>,
+}
+
+impl Seen {
+    async fn of(snapshot: Snapshot) -> Result<Self, Flaw> {
+        blocking(move || {
+            let mut marks = BTreeMap::new();
+            let token = snapshot.consul(&mut |key| _ = marks.insert(path_of(&key), key.mark()))?;
+            Ok(Self { snapshot, marks, token })
+        })
+        .await
+    }
+
+    /// The keys that `now` has otherwise, each with how.
+    fn differing(&self, now: &Self) -> Vec<(String, &'static str)> {
+        let own = self.marks.iter().filter_map(|(path, mark)| match now.marks.get(path) {
+            None => Some((path, "only in the point")),
+            Some(other) => (other != mark).then_some((path, "differs")),
+        });
+        let more = now.marks.keys().filter(|path| !self.marks.contains_key(*path));
+        let all = own.chain(more.map(|path| (path, "not in the point")));
+        all.map(|(path, how)| (String::from_utf8_lossy(path).into_owned(), how)).collect()
+    }
+}
+
+pub(super) struct State<'p> {
+    share: Share<'p>,
+    consul: Reached,
+    past: Seen,
+    before: Seen,
+    line: Line,
+}
+
+async fn look(consul: &Reached, token: Option<&Token>) -> Result<Seen, Miss> {
+    let directory = std::env::temp_dir();
+    let take = async |stall| take::consistent(&consul.server, token, &directory, stall).await;
+    Ok(Seen::of(Patience::briefly(take).await?).await?)
+}
+
+pub(super) async fn plan(share: Share<'_>, consul: Reached) -> Result<State<'_>, RestoreError> {
+    let snapshot = share.snapshot().await?;
+    snapshot.require_exact(Product::Consul)?;
+    let past = Seen::of(snapshot).await?;
+    // Taking one and restoring one are the same right.
+    let before = match look(&consul, consul.token.as_ref()).await {
+        Err(miss) if miss.code() == Code::PermissionDenied => {
+            return Err(forbidden("take and restore snapshots"));
+        }
+        before => before?,
+    };
+    let action = Line::by_policy(share.request.on_conflict);
+    let mut line = Line::new("consul.snap", "snapshot", action, "all that it holds is replaced");
+    line.bytes = past.snapshot.archive.meta.size;
+    line.changes.push(format!("{} of the keys", past.differing(&before).len()));
+    if before.token != past.token {
+        line.changes.push("its bootstrap token".to_owned());
+    }
+    Ok(State { share, consul, past, before, line })
+}
+
+impl Part for State<'_> {
+    fn target(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn to(&self) -> String {
+        self.consul.server.address().to_owned()
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_> {
+        Box::new(std::iter::once(self.line.planned()))
+    }
+
+    fn differences(&self) -> Step<'_, Vec<Difference>> {
+        Box::pin(async move {
+            let mut difference = self.line.difference();
+            let keys = self
+                .past
+                .differing(&self.before)
+                .into_iter()
+                .map(|(path, how)| format!("{path}: {how}"));
+            if let Some(difference) = &mut difference {
+                difference.changes.extend(keys);
+            }
+            Ok(difference.into_iter().collect())
+        })
+    }
+
+    fn keep<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Option<Kept>> {
+        Box::pin(async move {
+            if !self.line.action.writes() {
+                return Ok(None);
+            }
+            let (endpoints, snapshot) =
+                (vec![self.consul.server.endpoint.clone()], self.before.snapshot.clone());
+            let taken = source::items(SafetyFile::SOURCE, endpoints, snapshot, Vec::new()).await?;
+            let directory = self.share.safety_directory();
+            archives::keep(self.share.point, &directory, KIND.name, taken, &run.progress).await
+        })
+    }
+
+    fn apply<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, ()> {
+        Box::pin(async move {
+            if self.line.action.writes() {
+                let request =
+                    self.consul.server.request(Method::PUT, "snapshot", self.consul.token.as_ref());
+                request.upload(&self.past.snapshot).await?.ok()?;
+            }
+            Ok(())
+        })
+    }
+
+    fn compare<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, Report> {
+        Box::pin(async move {
+            let mut report = Report { items: vec![self.line.as_planned()], ..Report::default() };
+            if !self.line.action.writes() {
+                return Ok(report);
+            }
+            report.bytes_written = self.line.bytes;
+            // Tokens are those of the point now.
+            let token = self
+                .past
+                .token
+                .as_ref()
+                .or(self.consul.past.first())
+                .or(self.consul.token.as_ref());
+            match look(&self.consul, token).await {
+                Ok(now) => {
+                    report.compared = self.past.marks.len() as u64;
+                    for (path, how) in self.past.differing(&now) {
+                        report.items.push(
+                            Line::new(&path, "key", Action::Overwrite, "")
+                                .ended(Outcome::NotEqual, how),
+                        );
+                    }
+                }
+                Err(miss) => report.items = vec![self.line.ended(Outcome::NotCompared, miss)],
+            }
+            let note = "its keys were compared; its catalogue and tokens are the point's, too, and agents change the first";
+            report.notes.push(note.to_owned());
+            if self.share.origin.folder.is_some() {
+                let note = "its Vault opens with the point's unseal keys now: `restore --to DIR --include keys.json` gives them";
+                report.notes.push(note.to_owned());
+            }
+            Ok(report)
+        })
+    }
+}

@@ -1,0 +1,96 @@
+//! One snapshot of Consul in consistent mode. Its leader has a majority confirm it before it begins; what it then says
+//! of that is enforced here, and who leads is asked again afterwards.
+
+use std::path::Path;
+use std::time::Duration;
+
+use agent_archive::{Product, Snapshot};
+use http::{HeaderMap, Method};
+
+use crate::archives::{Endpoint, Miss, Server, ServerError, Token, blocking};
+
+async fn leader(server: &Server) -> Result<String, Miss> {
+    let leader: String = server.look("status/leader").await?.json()?;
+    match leader.is_empty() {
+        true => Err(Miss::NotReady(format!("{} knows no leader", server.address()))),
+        false => Ok(leader),
+    }
+}
+
+/// The first that knows a leader: each passes on what it is asked.
+pub(crate) async fn reach(endpoints: &[Endpoint]) -> Result<Server, Miss> {
+    let mut miss = Miss::Server(ServerError::Config("no address is known".to_owned()));
+    for endpoint in endpoints {
+        let ask = async {
+            let server = Server::new(endpoint, Product::Consul).await?;
+            leader(&server).await.map(|_| server)
+        };
+        match ask.await {
+            Ok(server) => return Ok(server),
+            Err(other) => miss = other,
+        }
+    }
+    Err(miss)
+}
+
+pub(crate) async fn consistent(
+    server: &Server,
+    token: Option<&Token>,
+    directory: &Path,
+    stall: Duration,
+) -> Result<Snapshot, Miss> {
+    let before = leader(server).await?;
+    let download = server.request(Method::GET, "snapshot", token).download(directory, stall).await;
+    let (headers, bytes) = download.map_err(Miss::of_download)?;
+    if leader(server).await.ok() != Some(before) {
+        return Err(Miss::Spoilt("another server leads now".to_owned()));
+    }
+    let snapshot = blocking(|| Snapshot::check(bytes)).await?;
+    snapshot.require_exact(Product::Consul)?;
+    match unconfirmed(&headers, snapshot.archive.meta.index) {
+        Some(why) => Err(Miss::Spoilt(why.to_owned())),
+        None => Ok(snapshot),
+    }
+}
+
+/// What the headers lack of a leader's word for the snapshot with this index.
+fn unconfirmed(headers: &HeaderMap, index: u64) -> Option<&'static str> {
+    let is = |name: &str, value: &str| headers.get(name).is_some_and(|found| found == value);
+    if !is("x-consul-knownleader", "true") {
+        Some("X-Consul-KnownLeader is not true")
+    } else if !is("x-consul-lastcontact", "0") {
+        Some("X-Consul-LastContact is not 0: it is a follower's")
+    } else if !is("x-consul-index", &index.to_string()) {
+        Some("X-Consul-Index is not that of the archive")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consul_headers_have_to_be_those_of_a_leader() {
+        let good = [
+            ("x-consul-knownleader", "true"),
+            ("x-consul-lastcontact", "0"),
+            ("x-consul-index", "7"),
+        ];
+        let of = |pairs: &[(&'static str, &str)]| -> HeaderMap {
+            pairs
+                .iter()
+                .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+                .collect()
+        };
+        assert_eq!(unconfirmed(&of(&good), 7), None);
+        for (place, other) in ["false", "49", "6"].into_iter().enumerate() {
+            let mut pairs = good.to_vec();
+            pairs[place].1 = other;
+            assert!(unconfirmed(&of(&pairs), 7).is_some(), "{pairs:?}");
+            pairs.remove(place);
+            assert!(unconfirmed(&of(&pairs), 7).is_some(), "{pairs:?}");
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! What is asked of Vault whatever for: how a node stands, who leads, and what a token may.
+
+use agent_archive::Product;
+use http::Method;
+use proto_types::env::{Random, SystemRandom};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::cluster::Cluster;
+use crate::archives::{Endpoint, Miss, Server, ServerError, Token};
+
+pub(super) const SNAPSHOT: &str = "sys/storage/raft/snapshot";
+pub(super) const FORCE: &str = "sys/storage/raft/snapshot-force";
+/// Behind one address there may be several nodes: so often another connection is tried.
+const DRAWS_MAX: usize = 16;
+
+/// How a Vault is reached.
+#[derive(Clone, Default)]
+pub(super) struct Nodes {
+    /// Any of them may answer.
+    pub(super) endpoints: Vec<Endpoint>,
+    /// A name that their certificates have, whatever else they have.
+    service: Option<String>,
+    /// Where their pods are.
+    namespace: Option<String>,
+}
+
+/// What `sys/seal-status` says.
+#[derive(Clone, Deserialize)]
+pub(super) struct Standing {
+    pub(super) initialized: bool,
+    pub(super) sealed: bool,
+    #[serde(rename = "type", default)]
+    pub(super) seal: String,
+    #[serde(default)]
+    recovery_seal: bool,
+    #[serde(rename = "n", default)]
+    pub(super) shares: u8,
+    #[serde(rename = "t", default)]
+    pub(super) threshold: u8,
+    #[serde(default)]
+    pub(super) progress: u8,
+    #[serde(default)]
+    pub(super) storage_type: String,
+    #[serde(default)]
+    pub(super) cluster_id: String,
+    #[serde(default)]
+    pub(super) cluster_name: String,
+}
+
+impl Standing {
+    /// Whether unseal keys open it. Where a key service does, older versions name the kind of their recovery keys.
+    pub(super) fn is_shamir(&self) -> bool {
+        self.seal == "shamir" && !self.recovery_seal
+    }
+}
+
+/// What `sys/leader` says.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default)]
+struct Leader {
+    is_self: bool,
+    /// Names one term of office.
+    active_time: String,
+    leader_address: String,
+    leader_cluster_address: String,
+}
+
+/// A node that answers.
+#[derive(Clone)]
+pub(super) struct Node {
+    pub(super) server: Server,
+    pub(super) standing: Standing,
+}
+
+/// The node that leads.
+pub(super) struct Active {
+    pub(super) server: Server,
+    said: Leader,
+}
+
+impl Node {
+    pub(super) async fn refresh(&mut self) -> Result<&Standing, ServerError> {
+        self.standing = self.server.look("sys/seal-status").await?.json()?;
+        Ok(&self.standing)
+    }
+
+    /// Refuses one that serves nothing.
+    pub(super) fn open(self) -> Result<Self, Miss> {
+        let address = self.server.address();
+        match self.standing {
+            Standing { initialized: false, .. } => {
+                Err(Miss::NotReady(format!("{address} is not initialised")))
+            }
+            Standing { sealed: true, .. } => Err(Miss::NotReady(format!("{address} is sealed"))),
+            _ => Ok(self),
+        }
+    }
+}
+
+impl Nodes {
+    /// At these addresses, or where there are none at that of `endpoint`.
+    pub(super) fn new(
+        endpoint: &Endpoint,
+        addresses: &[String],
+        cluster: Option<&Cluster>,
+    ) -> Self {
+        let endpoints = match addresses {
+            [] => vec![endpoint.clone()],
+            _ => addresses.iter().map(|address| endpoint.at(address)).collect(),
+        };
+        let service = cluster.and_then(|cluster| cluster.binding.service.clone());
+        Self { endpoints, service, namespace: cluster.map(|of| of.name.namespace.clone()) }
+    }
+
+    /// By the name in its address, or else by one that the others are known by.
+    pub(super) async fn reach(&self, endpoint: &Endpoint) -> Result<Node, ServerError> {
+        let ask = async |endpoint: &Endpoint| {
+            let server = Server::new(endpoint, Product::Vault).await?;
+            let standing = server.look("sys/seal-status").await?.json()?;
+            Ok::<_, ServerError>(Node { server, standing })
+        };
+        let first =
+            self.endpoints.first().and_then(|first| Some(first.url().ok()?.domain()?.to_owned()));
+        let url = endpoint.url()?;
+        let alias = self.service.clone().or(first).filter(|name| Some(&**name) != url.domain());
+        match ask(endpoint).await {
+            Err(error)
+                if url.scheme() == "https" && endpoint.server_name.is_none() && alias.is_some() =>
+            {
+                ask(&Endpoint { server_name: alias, ..endpoint.clone() }).await.map_err(|_| error)
+            }
+            asked => asked,
+        }
+    }
+
+    /// The first that is unsealed.
+    pub(super) async fn any(&self) -> Result<Node, Miss> {
+        self.first(async |endpoint| self.reach(endpoint).await?.open()).await
+    }
+
+    async fn first<T>(&self, ask: impl AsyncFn(&Endpoint) -> Result<T, Miss>) -> Result<T, Miss> {
+        let mut miss = None;
+        for endpoint in &self.endpoints {
+            match ask(endpoint).await {
+                Ok(found) => return Ok(found),
+                // One that answers says more than one that does not.
+                Err(Miss::Server(_)) if miss.is_some() => {}
+                Err(other) => miss = Some(other),
+            }
+        }
+        Err(miss.unwrap_or_else(|| ServerError::Config("no address is known".to_owned()).into()))
+    }
+
+    /// The leader, by its own word. A standby passes no snapshot on.
+    pub(super) async fn active(&self) -> Result<Active, Miss> {
+        self.first(async |endpoint| {
+            let Active { server, said } = self.ask_leader(endpoint).await?;
+            if said.is_self {
+                return Ok(Active { server, said });
+            }
+            if said.leader_address.is_empty() {
+                return Err(Miss::NotReady(format!("{} knows no leader", endpoint.address)));
+            }
+            let named = self.addresses_of(&said, endpoint).into_iter().map(|at| endpoint.at(&at));
+            for other in named.chain(std::iter::repeat_n(endpoint.clone(), DRAWS_MAX)) {
+                if let Some(active) =
+                    self.ask_leader(&other).await.ok().filter(|of| of.said.is_self)
+                {
+                    return Ok(active);
+                }
+            }
+            let (standby, leader) = (&endpoint.address, crate::shown::plain(&said.leader_address));
+            Err(Miss::NotReady(format!(
+                "{standby} is a standby, and its leader does not answer at {leader}"
+            )))
+        })
+        .await
+    }
+
+    async fn ask_leader(&self, endpoint: &Endpoint) -> Result<Active, Miss> {
+        let Node { server, standing } = self.reach(endpoint).await?.open()?;
+        if !["raft", ""].contains(&&*standing.storage_type) {
+            let storage = crate::shown::plain(&standing.storage_type);
+            let words = format!("its storage is {storage}, and only Raft has snapshots");
+            return Err(Miss::Never(super::troubles::BACKEND, words));
+        }
+        let said = server.look("sys/leader").await?.json()?;
+        Ok(Active { server, said })
+    }
+
+    /// Where a leader may be: where it says, or, in a cluster, at its pod's name within its namespace. A token that
+    /// is sent by TLS is never sent without.
+    fn addresses_of(&self, said: &Leader, asked: &Endpoint) -> Vec<String> {
+        let Ok(asked_url) = asked.url() else { return Vec::new() };
+        let [own, pod] =
+            [&said.leader_address, &said.leader_cluster_address].map(|at| asked.at(at).url().ok());
+        let own = own.filter(|own| own.scheme() == "https" || asked_url.scheme() == "http");
+        let of_pod = self.namespace.as_ref().zip(pod).and_then(|(namespace, pod)| {
+            let mut url = asked_url.clone();
+            let host = pod.domain().filter(|host| !host.contains(".svc"))?;
+            url.set_host(Some(&format!("{host}.{namespace}.svc"))).ok().map(|()| url)
+        });
+        own.into_iter()
+            .chain(of_pod)
+            .map(|url| url.as_str().trim_end_matches('/').to_owned())
+            .collect()
+    }
+}
+
+impl Active {
+    /// Whether it has led without a break since it said so.
+    pub(super) async fn still_leads(&self) -> Result<bool, ServerError> {
+        for _ in 0..DRAWS_MAX {
+            let now: Leader = self.server.look("sys/leader").await?.json()?;
+            // A standby behind the same address, which knows the same leader, says nothing either way.
+            if now.is_self || now.leader_address != self.said.leader_address {
+                return Ok(now.is_self && now.active_time == self.said.active_time);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Whether a token has a capability on each of some paths; `None` where it may not ask.
+pub(super) async fn may<const N: usize>(
+    server: &Server,
+    token: &Token,
+    wanted: [(&str, &str); N],
+) -> Option<[bool; N]> {
+    let paths = json!({ "paths": wanted.map(|(_, path)| path).as_slice() });
+    let answer: Value =
+        server.post("sys/capabilities-self", Some(token), &paths).await.ok()?.json().ok()?;
+    Some(wanted.map(|(capability, path)| {
+        let mut has = answer["data"][path].as_array().into_iter().flatten();
+        has.any(|has| has == "root" || has == capability)
+    }))
+}
+
+/// A write in a token's own corner, whose name is in clear in every snapshot that comes after it.
+pub(super) struct Canary<'a> {
+    server: &'a Server,
+    token: &'a Token,
+    pub(super) name: String,
+}
+
+impl<'a> Canary<'a> {
+    /// `None`: the token has no such corner.
+    pub(super) async fn write(
+        server: &'a Server,
+        token: &'a Token,
+    ) -> Result<Option<Self>, ServerError> {
+        let [high, low] = [(); 2].map(|()| SystemRandom.next_u64());
+        let canary = Self { server, token, name: format!("strongroom-{high:016x}{low:016x}") };
+        let answer = canary.request(Method::POST).json(&json!({ "is": "a canary" })).send().await?;
+        match answer.status.is_client_error() {
+            true => Ok(None),
+            false => answer.ok().map(|_| Some(canary)),
+        }
+    }
+
+    fn request(&self, method: Method) -> crate::archives::Request<'_> {
+        self.server.request(method, &format!("cubbyhole/{}", self.name), Some(self.token))
+    }
+
+    /// Whether Vault says that it is not there, or knows its token no more, or has sealed itself.
+    pub(super) async fn is_gone(&self) -> bool {
+        let answer = self.request(Method::GET).soon().send().await;
+        answer.is_ok_and(|answer| matches!(answer.status.as_u16(), 403 | 404 | 503))
+    }
+
+    /// Whether Vault still has it after so long.
+    pub(super) async fn stays(&self, time: std::time::Duration) -> bool {
+        tokio::time::sleep(time).await;
+        self.request(Method::GET).soon().send().await.is_ok_and(|answer| answer.status.is_success())
+    }
+
+    /// One that stays goes with its token.
+    pub(super) async fn remove(&self) {
+        let _ = self.request(Method::DELETE).soon().send().await;
+    }
+}

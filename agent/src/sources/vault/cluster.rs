@@ -1,0 +1,179 @@
+//! What a cluster has of a Vault: its AppBinding, its VaultServer, and the Secrets that they name.
+
+use std::collections::BTreeMap;
+
+use agent_archive::vault::Keys;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use super::binding::{Binding, BindingName, Entry, Unsealer, VaultServer, entry, entry_name};
+use super::key_file::KeyFile;
+use crate::archives::{Endpoint, Token, token_of};
+use crate::kubernetes::{Api, ApiFailure, Connection, OwnSecret, SecretData, SecretPlace};
+
+pub(super) const BINDINGS: [&str; 2] = ["appcatalog.appscode.com", "appbindings"];
+pub(super) const SERVERS: [&str; 2] = ["kubevault.com", "vaultservers"];
+
+pub(super) async fn binding(api: &Api, name: &BindingName) -> Result<Binding, ApiFailure> {
+    let version = format!("{}/v1alpha1", BINDINGS[0]);
+    let found: Option<Value> =
+        api.object(&version, BINDINGS[1], [&name.namespace, &name.name]).await?;
+    let missing =
+        || format!("there is no AppBinding {name}: `strongroom source discover` lists them");
+    Ok(Binding::of(name, &found.ok_or_else(|| ApiFailure::Invalid(missing()))?))
+}
+
+/// A Vault in its cluster.
+pub(super) struct Cluster {
+    api: Api,
+    connection: Connection,
+    pub(super) name: BindingName,
+    pub(super) binding: Binding,
+}
+
+impl Cluster {
+    pub(super) async fn read(
+        api: Api,
+        connection: Connection,
+        name: &BindingName,
+    ) -> Result<Self, ApiFailure> {
+        let binding = binding(&api, name).await?;
+        Ok(Self { api, connection, name: name.clone(), binding })
+    }
+
+    /// None of a Vault that KubeVault does not run.
+    pub(super) async fn server(&self) -> Result<Option<VaultServer>, ApiFailure> {
+        let Some(name) = &self.binding.server else { return Ok(None) };
+        for version in ["v1alpha2", "v1alpha1"] {
+            let version = format!("{}/{version}", SERVERS[0]);
+            let found: Option<Value> =
+                self.api.object(&version, SERVERS[1], [&self.name.namespace, name]).await?;
+            if let Some(object) = found {
+                return Ok(Some(VaultServer::of(&object)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn secret(&self, name: &str) -> Result<Option<SecretData>, ApiFailure> {
+        let found: Option<Secret> =
+            self.api.object("v1", "secrets", [&self.name.namespace, name]).await?;
+        Ok(found.map(|secret| secret.data.unwrap_or_default()))
+    }
+
+    async fn texts(&self, name: &str) -> Result<BTreeMap<String, Zeroizing<String>>, ApiFailure> {
+        let missing =
+            || ApiFailure::Invalid(format!("there is no Secret {}/{name}", self.name.namespace));
+        let data = self.secret(name).await?.ok_or_else(missing)?.into_iter();
+        let text =
+            |bytes: ByteString| Zeroizing::new(String::from_utf8(bytes.0).unwrap_or_default());
+        Ok(data.map(|(key, bytes)| (key, text(bytes))).collect())
+    }
+
+    pub(super) async fn token_in(&self, secret: &str, key: &str) -> Result<Token, ApiFailure> {
+        let token = self.texts(secret).await?.get(key).and_then(|text| token_of(text));
+        let namespace = &self.name.namespace;
+        token.ok_or_else(|| {
+            ApiFailure::Invalid(format!("the Secret {namespace}/{secret} has no `{key}`"))
+        })
+    }
+
+    /// The one that takes snapshots.
+    pub(super) async fn token(&self) -> Result<Token, ApiFailure> {
+        let Some((secret, key)) = &self.binding.token else {
+            let words = "names no token: add parameters.backupTokenSecretRef or spec.secret to it";
+            return Err(ApiFailure::Invalid(format!("the AppBinding {} {words}", self.name)));
+        };
+        self.token_in(secret, key).await
+    }
+
+    /// An endpoint with what a Secret of TLS has.
+    pub(super) async fn with_tls(
+        &self,
+        mut endpoint: Endpoint,
+        secret: Option<&str>,
+    ) -> Result<Endpoint, ApiFailure> {
+        let Some(secret) = secret else { return Ok(endpoint) };
+        let texts = self.texts(secret).await?;
+        if let (Some(certificate), Some(key)) = (texts.get("tls.crt"), texts.get("tls.key")) {
+            endpoint.identity = Some(Zeroizing::new([&***certificate, "\n", key].concat()));
+        }
+        endpoint.ca = endpoint.ca.or(texts.get("ca.crt").map(|ca| ca.to_string()));
+        Ok(endpoint)
+    }
+
+    /// The unsealer's Secret, as people write it.
+    pub(super) fn keys_place(&self) -> Option<String> {
+        let Unsealer::Secret(name) = &self.binding.unsealer else { return None };
+        Some(format!("the Secret {}/{name}", self.name.namespace))
+    }
+
+    /// The addresses of a VaultServer's pods, by its headless Service.
+    pub(super) fn pods(&self, server: &VaultServer) -> Vec<String> {
+        let (name, namespace) = (&server.name, &self.name.namespace);
+        let pod = |number| {
+            let mut url =
+                self.binding.endpoint.url().ok().filter(|_| self.binding.service.is_some())?;
+            url.set_host(Some(&format!("{name}-{number}.{name}-internal.{namespace}.svc"))).ok()?;
+            Some(url.as_str().trim_end_matches('/').to_owned())
+        };
+        (0..server.replicas).filter_map(pod).collect()
+    }
+
+    /// What the unsealer's Secret has now, with the prefix that it has it under; none where that is no unseal key.
+    async fn read_keys(&self) -> Result<Option<(Keys, Option<String>)>, ApiFailure> {
+        let Unsealer::Secret(name) = &self.binding.unsealer else { return Ok(None) };
+        let (place, data) = (self.keys_place().unwrap_or_default(), self.secret(name).await?);
+        let (mut keys, mut prefix) = (Keys::default(), self.binding.key_prefix.clone());
+        let is_own = |name: &str| {
+            self.binding.key_prefix.as_ref().is_none_or(|prefix| entry(prefix, name).is_some())
+        };
+        for (name, value) in data.iter().flatten().filter(|(name, _)| is_own(name)) {
+            // The others may be enough.
+            if let Err(error) = keys.add_named(&place, name, &value.0) {
+                tracing::warn!(%error, "an unseal key is passed over");
+            }
+            let before =
+                name.strip_suffix("unseal-key-0").map(|before| before.trim_end_matches('-'));
+            prefix = prefix.or(before.map(str::to_owned));
+        }
+        Ok((!keys.shares.is_empty()).then_some((keys, prefix)))
+    }
+
+    pub(super) async fn keys_now(&self) -> Result<Option<Keys>, ApiFailure> {
+        Ok(self.read_keys().await?.map(|(keys, _)| keys))
+    }
+
+    /// The same for who needs them. The error is for people.
+    pub(super) async fn keys(&self) -> Result<(Keys, Option<String>), String> {
+        let found = self.read_keys().await.map_err(|failure| failure.to_string())?;
+        found.ok_or_else(|| match (&self.binding.unsealer, self.keys_place()) {
+            (_, Some(place)) => {
+                format!("{place} is not there, or has no unseal keys under the keyPrefix")
+            }
+            (Unsealer::Elsewhere(mode), _) => format!("the unsealer keeps them by {mode}"),
+            _ => format!("the AppBinding {} names no unsealer", self.name),
+        })
+    }
+
+    /// Gives the unsealer these keys in place of those that it has; what else its Secret holds stays.
+    pub(super) async fn put_keys(&self, file: &KeyFile) -> Result<(), ApiFailure> {
+        let Unsealer::Secret(name) = &self.binding.unsealer else { return Ok(()) };
+        let prefix = self.binding.key_prefix.as_ref().or(file.key_prefix.as_ref());
+        let prefix = prefix.map_or("", String::as_str);
+        let (connection, namespace) = (self.connection.clone(), self.name.namespace.clone());
+        let place = SecretPlace { connection, namespace, name: name.clone() };
+        let put = |data: &mut SecretData| {
+            data.retain(|name, _| entry(prefix, name) != Some(Entry::UnsealKey));
+            let keys = file.unseal_keys_hex.iter().enumerate();
+            let keys = keys.map(|(number, key)| (format!("unseal-key-{number}"), key));
+            let token = file.root_token.iter().map(|token| ("root-token".to_owned(), token));
+            for (rest, text) in keys.chain(token) {
+                data.insert(entry_name(prefix, &rest), ByteString(text.clone().into_bytes()));
+            }
+        };
+        OwnSecret::at(self.api.clone(), &place).update(put).await
+    }
+}

@@ -1,0 +1,186 @@
+//! The API of Vault's key-value engines, with versions and without.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use agent_archive::vault::{Mount, Secret};
+use backon::{ConstantBuilder, Retryable};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use super::decide::{Live, Write};
+use crate::archives::{Answer, Server, ServerError, Token};
+
+/// A new engine with versions takes a moment before it serves.
+const UPGRADE: ConstantBuilder =
+    ConstantBuilder::new().with_delay(Duration::from_millis(100)).with_max_times(150);
+
+/// What is at the path of a mount of the point.
+#[derive(Clone)]
+pub(super) enum Found {
+    /// With its own path, which may be above.
+    Engine {
+        path: String,
+        is_versioned: bool,
+    },
+    Nothing,
+    /// Why nothing can be written there.
+    Unfit(String),
+}
+
+#[derive(Deserialize)]
+struct Data<T> {
+    data: T,
+}
+
+#[derive(Deserialize)]
+struct Versioned {
+    data: Option<Box<RawValue>>,
+    metadata: Metadata,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    version: u64,
+    custom_metadata: Option<BTreeMap<String, String>>,
+}
+
+/// A Vault, with the token that secrets are written by.
+pub(super) struct Kv {
+    pub(super) server: Server,
+    pub(super) token: Token,
+}
+
+/// Where a secret is.
+pub(super) struct Place {
+    pub(super) mount: String,
+    /// Within it.
+    pub(super) path: String,
+    pub(super) is_versioned: bool,
+}
+
+impl Place {
+    fn of(&self, what: &str) -> String {
+        match self.is_versioned {
+            true => format!("{}{what}/{}", self.mount, self.path),
+            false => format!("{}{}", self.mount, self.path),
+        }
+    }
+}
+
+fn is_upgrading(error: &ServerError) -> bool {
+    matches!(error, ServerError::Refused { words, .. } if words.contains("pgrad"))
+}
+
+impl Kv {
+    async fn get(&self, path: &str) -> Result<Answer, ServerError> {
+        self.server.get(path, Some(&self.token)).await
+    }
+
+    async fn post(&self, path: &str, body: &impl Serialize) -> Result<(), ServerError> {
+        let post =
+            || async { self.server.post(path, Some(&self.token), body).await?.ok().map(drop) };
+        post.retry(UPGRADE).when(is_upgrading).await
+    }
+
+    pub(super) async fn find(&self, mount: &str) -> Result<Found, ServerError> {
+        // Whoever has any right below a mount may ask this. Of one that is not there it says the same as to others.
+        let answer =
+            self.get(&format!("sys/internal/ui/mounts/{}", mount.trim_end_matches('/'))).await?;
+        if answer.status.is_client_error() {
+            let all = self.get("sys/mounts").await?.json::<Data<Value>>();
+            return Ok(match all {
+                Ok(all) if all.data[mount].is_null() => Found::Nothing,
+                Ok(_) => Found::Unfit(format!("the token has no rights in {mount}")),
+                Err(_) => Found::Unfit(format!(
+                    "{mount} is not mounted, or the token has no rights there"
+                )),
+            });
+        }
+        let Data::<Value> { data } = answer.json()?;
+        let (path, engine) =
+            (data["path"].as_str().unwrap_or(mount), data["type"].as_str().unwrap_or("?"));
+        Ok(match ["kv", "generic"].contains(&engine) && mount.starts_with(path) {
+            true => Found::Engine {
+                path: path.to_owned(),
+                is_versioned: data["options"]["version"] == "2",
+            },
+            false => Found::Unfit(format!("{path} is a mount of {engine} now")),
+        })
+    }
+
+    pub(super) async fn mount(&self, mount: &Mount) -> Result<(), ServerError> {
+        let version = mount.kv_version.unwrap_or(1).to_string();
+        let body = json!({"type": "kv", "description": mount.description, "options": {"version": version}});
+        self.post(&format!("sys/mounts/{}", mount.path.trim_end_matches('/')), &body).await
+    }
+
+    pub(super) async fn read(&self, place: &Place) -> Result<Live, ServerError> {
+        let answer = self.get(&place.of("data")).await?;
+        // Of a deleted version it is 404, too, and tells its number.
+        let found = match (answer.is_not_found(), place.is_versioned) {
+            (true, true) => answer.body::<Data<Versioned>>().ok(),
+            (true, false) => None,
+            (false, true) => Some(answer.json()?),
+            (false, false) => {
+                return Ok(Live { data: Some(answer.json::<Data<_>>()?.data), ..Live::default() });
+            }
+        };
+        Ok(found.map_or_else(Live::default, |Data { data: Versioned { data, metadata } }| Live {
+            current: metadata.version,
+            data,
+            custom_metadata: metadata.custom_metadata.unwrap_or_default(),
+        }))
+    }
+
+    pub(super) async fn write(
+        &self,
+        place: &Place,
+        secret: &Secret,
+        write: &Write,
+    ) -> Result<(), ServerError> {
+        #[derive(Serialize)]
+        struct Checked<'d> {
+            options: Value,
+            data: &'d RawValue,
+        }
+        let custom = &secret.custom_metadata;
+        match write {
+            Write::Data { version, after } => {
+                let empty = RawValue::from_string("{}".to_owned()).unwrap_or_default();
+                let data =
+                    secret.version(Some(*version)).and_then(|version| version.data.as_deref());
+                let data = data.unwrap_or(&empty);
+                match place.is_versioned {
+                    true => {
+                        self.post(
+                            &place.of("data"),
+                            &Checked { options: json!({"cas": after}), data },
+                        )
+                        .await
+                    }
+                    false => self.post(&place.of("data"), &data).await,
+                }
+            }
+            Write::Delete(versions) => {
+                self.post(&place.of("delete"), &json!({"versions": versions})).await
+            }
+            Write::Destroy(versions) => {
+                self.post(&place.of("destroy"), &json!({"versions": versions})).await
+            }
+            Write::CustomMetadata => {
+                self.post(&place.of("metadata"), &json!({"custom_metadata": custom})).await
+            }
+            Write::Settings => {
+                let settings = json!({
+                    "custom_metadata": custom,
+                    "max_versions": secret.max_versions,
+                    "cas_required": secret.cas_required,
+                    "delete_version_after": format!("{}s", secret.delete_version_after),
+                });
+                self.post(&place.of("metadata"), &settings).await
+            }
+        }
+    }
+}

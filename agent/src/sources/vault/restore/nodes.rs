@@ -1,0 +1,129 @@
+//! Bringing the nodes of a Vault to serve: the first is initialised, the others join it, and each is unsealed, however
+//! often it seals itself on the way.
+
+use std::time::{Duration, Instant};
+
+use agent_archive::vault::Seal;
+use proto_types::Code;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::super::api::{Node, Standing};
+use super::super::key_file::KeyFile;
+use crate::archives::{Miss, ServerError, refusal};
+use crate::restore::RestoreError;
+
+pub(super) const PAUSE: Duration = Duration::from_millis(250);
+/// A node that joins takes its keys, and opens seconds later.
+const OPENING: Duration = Duration::from_secs(10);
+/// Active, standby, and the paid edition's standby that answers reads.
+const SERVING: [u16; 3] = [200, 429, 473];
+
+/// Makes a Vault that holds nothing, with as many keys as the snapshot has: with other counts it would refuse the
+/// snapshot's keys until its process is started again.
+pub(super) async fn initialise(node: &Node, seal: &Seal) -> Result<KeyFile, ServerError> {
+    #[derive(Deserialize)]
+    struct Made {
+        keys: Option<Vec<String>>,
+        root_token: String,
+    }
+    let counts = match seal.is_shamir() {
+        true => json!({"secret_shares": seal.shares, "secret_threshold": seal.threshold}),
+        false => json!({"recovery_shares": 1, "recovery_threshold": 1}),
+    };
+    let Made { keys, root_token } = node.server.post("sys/init", None, &counts).await?.json()?;
+    Ok(KeyFile {
+        unseal_keys_hex: keys.unwrap_or_default(),
+        unseal_shares: seal.shares,
+        unseal_threshold: seal.threshold,
+        root_token: Some(root_token),
+        key_prefix: None,
+    })
+}
+
+/// Whether it took them. An unsealer may be giving it others at the same time, and then it takes neither.
+async fn give(node: &Node, keys: &KeyFile) -> Result<bool, ServerError> {
+    let mut standing: Standing =
+        node.server.post("sys/unseal", None, &json!({"reset": true})).await?.json()?;
+    for key in keys.unseal_keys_hex.iter().take(usize::from(keys.unseal_threshold.max(1))) {
+        standing = node.server.post("sys/unseal", None, &json!({"key": key})).await?.json()?;
+    }
+    Ok(standing.progress == 0)
+}
+
+/// One look at a node, and what it needs next. `leader`: where the others reach that one.
+async fn advance(
+    node: &mut Node,
+    keys: &[&KeyFile],
+    leader: &mut Option<String>,
+    given: &mut Option<Instant>,
+) -> Result<(), Miss> {
+    let Standing { initialized, sealed, .. } = *node.refresh().await?;
+    let not = |what: &str| Err(Miss::NotReady(format!("{} {what}", node.server.address())));
+    if !initialized {
+        if let Some(leader) = leader {
+            let join =
+                json!({"leader_api_addr": leader, "leader_ca_cert": node.server.endpoint.ca});
+            node.server.post("sys/storage/raft/join", None, &join).await?.ok()?;
+        }
+        return not("has not joined the others");
+    }
+    if sealed {
+        let mut refused = None;
+        for keys in keys.iter().filter(|keys| !keys.unseal_keys_hex.is_empty()) {
+            if given.is_some_and(|at| at.elapsed() < OPENING) {
+                break;
+            }
+            match give(node, keys).await {
+                Ok(is_taken) => *given = is_taken.then(Instant::now),
+                Err(error) => refused = Some(error),
+            }
+        }
+        return match refused.filter(|_| given.is_none()) {
+            Some(error) => not(&format!("stays sealed: {error}")),
+            None => not("is sealed"),
+        };
+    }
+    *given = None;
+    let health = node.server.look("sys/health").await?.status.as_u16();
+    let said: Value = node.server.look("sys/leader").await?.json()?;
+    if said["is_self"] == true {
+        *leader = said["leader_address"].as_str().map(str::to_owned);
+    }
+    match SERVING.contains(&health)
+        && said["leader_address"].as_str().is_some_and(|at| !at.is_empty())
+    {
+        true => Ok(()),
+        false => not("has no leader"),
+    }
+}
+
+/// Follows all of them until all serve at one time. Each set of keys is tried on those that are sealed.
+pub(super) async fn follow(
+    nodes: &mut [Node],
+    keys: &[&KeyFile],
+    patience: Duration,
+) -> Result<(), RestoreError> {
+    let (began, mut given, mut leader) = (Instant::now(), vec![None; nodes.len()], None);
+    loop {
+        let mut missing = Vec::new();
+        for (node, given) in nodes.iter_mut().zip(&mut given) {
+            missing.extend(
+                advance(node, keys, &mut leader, given).await.err().map(|miss| miss.to_string()),
+            );
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        if began.elapsed() > patience {
+            let words = format!(
+                "after {} s not all nodes serve: {}",
+                patience.as_secs(),
+                missing.join("; ")
+            );
+            let remedy = "see their logs, then give the same command again; docs/operations/vault-lost.md has the causes";
+            return Err(refusal(Code::Unavailable, words, remedy));
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

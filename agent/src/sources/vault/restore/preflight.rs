@@ -1,0 +1,234 @@
+//! All that is found out of a Vault that serves before its state is replaced: which one it is, who may do it, what it
+//! holds now, and whether it will open afterwards.
+
+use std::time::Duration;
+
+use agent_archive::vault::{Opened, Outline};
+use proto_types::{ByteCount, Code};
+use serde_json::Value;
+
+use super::super::api::{FORCE, Node, SNAPSHOT, may};
+use super::super::take;
+use super::reach::{Reach, is_same};
+use crate::archives::{Miss, Patience, Server, Token, blocking, refusal};
+use crate::restore::RestoreError;
+
+/// Within so long a listener wants all of a request, unless its config says otherwise.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bytes a second: what a busy Vault takes in, and what none does.
+const RATES: [u64; 2] = [8 << 20, 400 << 20];
+
+/// A state, and what its keys showed of it, if they were at hand.
+pub(super) struct Seen {
+    pub(super) outline: Outline,
+    pub(super) opened: Option<Opened>,
+}
+
+impl Seen {
+    /// Keys that are not its are no error; a state that does not open under its own is.
+    pub(super) async fn of(outline: Outline, reach: &Reach) -> Result<Self, agent_archive::Flaw> {
+        let keys = reach.keys.clone();
+        blocking(move || match outline.open(&keys) {
+            Err(agent_archive::vault::OpenError::Flaw(flaw)) => Err(flaw),
+            opened => Ok(Self { opened: opened.ok(), outline }),
+        })
+        .await
+    }
+
+    pub(super) fn cluster_id(&self) -> Option<&str> {
+        self.opened.as_ref()?.catalog.cluster_id.as_deref()
+    }
+}
+
+/// The leader's state as it is now, and the leader.
+pub(super) async fn snapshot(reach: &Reach, token: &Token) -> Result<(Outline, Server), Miss> {
+    let take = async |stall| {
+        let (active, directory) = (reach.nodes.active().await?, std::env::temp_dir());
+        let snapshot = take::attested(&active, token, &directory, stall, false).await?;
+        Ok((snapshot.vault(None)?, active.server))
+    };
+    Patience::briefly(take).await
+}
+
+/// A Vault that can take the point's state.
+pub(super) struct Serving {
+    pub(super) now: Seen,
+    pub(super) token: Token,
+    pub(super) is_same: bool,
+    /// Whether other unseal keys open it afterwards.
+    pub(super) changes_keys: bool,
+    /// Those that the token may use, the gentler first.
+    pub(super) paths: Vec<&'static str>,
+    pub(super) read_timeout: Option<Duration>,
+}
+
+/// Refuses nodes that could never open the point's state.
+pub(super) fn require_seal(nodes: &[Node], past: &Outline) -> Result<(), RestoreError> {
+    for Node { server, standing } in nodes {
+        let (address, storage, seal) = (server.address(), &standing.storage_type, &standing.seal);
+        if !["raft", ""].contains(&storage.as_str()) {
+            let words =
+                format!("{address} keeps its data in {storage}, and only Raft takes a snapshot");
+            return Err(refusal(
+                Code::InvalidArgument,
+                words,
+                "choose secrets with --include, or another Vault",
+            ));
+        }
+        if standing.is_shamir() != past.seal.is_shamir() {
+            let words =
+                format!("{address} has a {seal} seal, and the snapshot is opened by {}", past.seal);
+            return Err(refusal(
+                Code::WrongKey,
+                words,
+                "give its servers the `seal` block that the snapshot's had",
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn look(
+    reach: &Reach,
+    nodes: &[Node],
+    past: &Seen,
+) -> Result<Serving, RestoreError> {
+    let open = || nodes.iter().filter(|node| node.standing.initialized && !node.standing.sealed);
+    let Some(first) = open().next() else {
+        return Err(Miss::NotReady("all its nodes are sealed".to_owned()).into());
+    };
+    if let Some(other) = open().find(|node| node.standing.cluster_id != first.standing.cluster_id) {
+        let words = format!(
+            "{} and {} are different Vaults",
+            first.server.address(),
+            other.server.address()
+        );
+        return Err(refusal(Code::InvalidArgument, words, "name the nodes of one"));
+    }
+    let is_known =
+        is_same(&first.standing, past.cluster_id(), past.outline.cluster_name.as_deref());
+    let is_same = reach.require_same(&first.server, is_known)?;
+    let (token, may_update) = rights(reach, &first.server, is_same).await?;
+    let (outline, leader) = snapshot(reach, &token).await?;
+    // What it holds is kept as it is, also where it is damaged.
+    let now = Seen::of(outline.clone(), reach).await.unwrap_or(Seen { outline, opened: None });
+
+    let (seal, is_other_generation) =
+        (&past.outline.seal, now.outline.generation != past.outline.generation);
+    let shares = |seen: &Seen| Some(seen.opened.as_ref()?.shares.first()?.hex());
+    let changes_keys = seal.is_shamir()
+        && is_other_generation
+        && (shares(past).is_none() || shares(past) != shares(&now));
+    if changes_keys
+        && !is_same
+        && (seal.shares, seal.threshold) != (first.standing.shares, first.standing.threshold)
+    {
+        let words = format!(
+            "it was initialised with {} of {} unseal keys, and the snapshot wants {seal}: it would seal itself and refuse \
+             them",
+            first.standing.threshold, first.standing.shares
+        );
+        return Err(refusal(
+            Code::Conflict,
+            words,
+            "empty its storage and start it again: the restore initialises it",
+        ));
+    }
+    let paths = [(SNAPSHOT, may_update[0] && !changes_keys), (FORCE, may_update[1])];
+    let paths: Vec<&str> =
+        paths.into_iter().filter(|(_, may)| *may).map(|(path, _)| path).collect();
+    if paths.is_empty() {
+        return Err(too_weak(FORCE));
+    }
+    let read_timeout = read_timeout(&leader, &token).await;
+    Ok(Serving { now, token, is_same, changes_keys, paths, read_timeout })
+}
+
+fn too_weak(path: &str) -> RestoreError {
+    let words = format!(
+        "no token at hand may `read` {SNAPSHOT} and `update` {path} there: nothing was changed"
+    );
+    refusal(
+        Code::PermissionDenied,
+        words,
+        "give one by VAULT_TOKEN or --vault-token-file; docs/vault.md has its policy",
+    )
+}
+
+/// The first token that may take a snapshot and restore one, with whether it may without force, and with.
+async fn rights(
+    reach: &Reach,
+    server: &Server,
+    is_same: bool,
+) -> Result<(Token, [bool; 2]), RestoreError> {
+    for token in reach.tokens(is_same) {
+        match may(server, token, [("read", SNAPSHOT), ("update", SNAPSHOT), ("update", FORCE)])
+            .await
+        {
+            Some([true, gently, by_force]) if gently || by_force => {
+                return Ok((token.clone(), [gently, by_force]));
+            }
+            // Without the default policy it cannot ask, and Vault will say.
+            None if reach.given_token().is_some() => return Ok((token.clone(), [true; 2])),
+            Some(_) | None => {}
+        }
+    }
+    Err(too_weak(SNAPSHOT))
+}
+
+/// The longest of its listeners', where the token may read the config.
+async fn read_timeout(server: &Server, token: &Token) -> Option<Duration> {
+    let config: Value =
+        server.get("sys/config/state/sanitized", Some(token)).await.ok()?.json().ok()?;
+    let of = |listener: &Value| match &listener["config"]["http_read_timeout"] {
+        Value::Null => Some(READ_TIMEOUT),
+        Value::Number(seconds) => seconds.as_u64().map(Duration::from_secs),
+        text => {
+            let text = text.as_str()?;
+            let length =
+                text.parse::<jiff::SignedDuration>().ok().map(|length| length.unsigned_abs());
+            text.parse().map(Duration::from_secs).ok().or(length)
+        }
+    };
+    let all: Option<Vec<Duration>> =
+        config["data"]["listeners"].as_array()?.iter().map(of).collect();
+    // None at all is said by 0.
+    all?.into_iter().map(|limit| if limit.is_zero() { READ_TIMEOUT * 120 } else { limit }).max()
+}
+
+/// Refuses a state that cannot arrive in time; of one that may not, says so. `limit`: the listener's, if it is known.
+pub(super) fn check_size(
+    bytes: u64,
+    limit: Option<Duration>,
+) -> Result<Option<String>, RestoreError> {
+    let seconds = limit.unwrap_or(READ_TIMEOUT).as_secs();
+    let words = format!(
+        "{} have to arrive within the listener's http_read_timeout of {seconds} s",
+        ByteCount::new(bytes)
+    );
+    match RATES.map(|rate| bytes > rate.saturating_mul(seconds)) {
+        [_, true] if limit.is_some() => Err(refusal(Code::TooLarge, words, RAISE)),
+        [is_doubtful, _] => Ok(is_doubtful.then_some(words)),
+    }
+}
+
+pub(super) const RAISE: &str = "raise http_read_timeout in the listener of each node and start them again, or restore from nearer by";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn vault_states_are_measured_against_the_listeners_time() {
+        let check = |mib: u64, seconds: Option<u64>| {
+            check_size(mib << 20, seconds.map(Duration::from_secs))
+                .map(|doubt| doubt.is_some())
+                .ok()
+        };
+        assert_eq!(
+            [check(200, None), check(300, None), check(300, Some(60))],
+            [Some(false), Some(true), Some(false)]
+        );
+        assert_eq!([check(29_000, None), check(29_000, Some(30))], [Some(true), None]);
+    }
+}

@@ -1,0 +1,52 @@
+//! Files with unseal keys that a restore leaves on this machine: for their owner alone, whole or not there, and
+//! durable before Vault depends on them.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use proto_types::Code;
+use tempfile::NamedTempFile;
+
+use crate::archives::refusal;
+use crate::restore::RestoreError;
+use crate::shown;
+
+/// One that has its place, and no name yet.
+pub(super) struct Private {
+    file: NamedTempFile,
+    path: PathBuf,
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> RestoreError {
+    move |error| {
+        let words = format!("cannot write {}: {error}", shown::path(path));
+        refusal(
+            Code::LocalIo,
+            words,
+            "name a place where this user may write: --safety-dir, --keys-to",
+        )
+    }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+impl Private {
+    pub(super) fn begin(path: &Path) -> Result<Self, RestoreError> {
+        let made = std::fs::create_dir_all(directory_of(path));
+        let file = made.and_then(|()| NamedTempFile::new_in(directory_of(path)));
+        Ok(Self { file: file.map_err(failed(path))?, path: path.to_owned() })
+    }
+
+    pub(super) fn finish(self, bytes: &[u8]) -> Result<(), RestoreError> {
+        let Self { mut file, path } = self;
+        let write = || {
+            file.write_all(bytes)?;
+            file.as_file().sync_all()?;
+            file.persist(&path)?;
+            std::fs::File::open(directory_of(&path))?.sync_all()
+        };
+        write().map_err(failed(&path))
+    }
+}

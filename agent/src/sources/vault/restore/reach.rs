@@ -1,0 +1,175 @@
+//! Where a restore goes, and what it has to get in there: what was given, what the cluster has, what the point has.
+
+use agent_archive::vault::{Keys, Outline};
+use proto_types::Code;
+
+use super::super::api::{Nodes, Standing};
+use super::super::cluster::Cluster;
+use super::super::key_file::KeyFile;
+use super::Vault;
+use crate::archives::{Endpoint, KEYS, Origin, Server, Share, Token, refusal};
+use crate::kubernetes::{Api, ApiFailure};
+use crate::restore::RestoreError;
+use crate::shown::plain;
+
+pub(super) struct Reach {
+    pub(super) nodes: Nodes,
+    /// Only where the Vault is reached by an AppBinding, or one is named: a drill at another address leaves the
+    /// cluster's keys alone.
+    pub(super) cluster: Option<Cluster>,
+    /// What its unsealer has now.
+    pub(super) of_unsealer: Option<Keys>,
+    /// Those of the point, those that were given, and the unsealer's.
+    pub(super) keys: Keys,
+    pub(super) of_point: KeyFile,
+    /// Tokens that may be the target's, as it is now.
+    live: Vec<Token>,
+    /// Tokens of the point's state.
+    past: Vec<Token>,
+    is_token_given: bool,
+    may_be_another: bool,
+}
+
+pub(super) fn of_cluster(failure: &ApiFailure) -> RestoreError {
+    let remedy = "give --kubeconfig for the cluster of the AppBinding, or reach Vault without it: --vault-address";
+    refusal(failure.code(), failure, remedy)
+}
+
+impl Reach {
+    /// `needs_cluster`: whether a point's AppBinding has to be there.
+    pub(super) async fn of(
+        vault: &Vault,
+        share: &Share<'_>,
+        needs_cluster: bool,
+    ) -> Result<Self, RestoreError> {
+        let of_origin = share.origin.app_binding.as_ref().filter(|_| vault.addresses.is_empty());
+        let name = vault.app_binding.clone().or(of_origin.and_then(|name| name.parse().ok()));
+        let mut cluster = None;
+        if let Some(name) = &name {
+            let connection = vault.connection.clone();
+            let read = async {
+                Cluster::read(Api::connect(&connection).await?, connection.clone(), name).await
+            };
+            match read.await {
+                Ok(found) => cluster = Some(found),
+                Err(_) if !needs_cluster && vault.app_binding.is_none() => {}
+                Err(failure) => return Err(of_cluster(&failure)),
+            }
+        }
+        let nodes = nodes(vault, &share.origin, cluster.as_ref(), needs_cluster).await?;
+        let file = share.file(KEYS).await?;
+        let of_point: KeyFile =
+            file.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let (mut of_unsealer, mut of_binding) = (None, None);
+        if let Some(cluster) = &cluster {
+            of_unsealer = cluster.keys_now().await.map_err(|failure| of_cluster(&failure))?;
+            of_binding = cluster.token().await.ok();
+        }
+        let mut keys = of_point.keys("the point");
+        let past = [keys.root_token.clone(), share.token().await?].into_iter().flatten().collect();
+        let root_of = |keys: Option<&Keys>| keys?.root_token.clone();
+        let live = [
+            vault.token.clone(),
+            root_of(Some(&vault.keys)),
+            root_of(of_unsealer.as_ref()),
+            of_binding,
+        ];
+        keys.extend(vault.keys.clone());
+        keys.extend(of_unsealer.clone().unwrap_or_default());
+        Ok(Self {
+            nodes,
+            cluster,
+            of_unsealer,
+            keys,
+            of_point,
+            live: live.into_iter().flatten().collect(),
+            past,
+            is_token_given: vault.token.is_some(),
+            may_be_another: vault.may_be_another,
+        })
+    }
+
+    /// Refuses another Vault than the point's, unless that was asked for. Says whether it is the same.
+    pub(super) fn require_same(&self, node: &Server, is_same: bool) -> Result<bool, RestoreError> {
+        if is_same || self.may_be_another {
+            return Ok(is_same);
+        }
+        let words = format!(
+            "{} is another Vault than the point's: nothing was changed",
+            plain(node.address())
+        );
+        Err(refusal(Code::WrongCluster, words, "if that is meant, say --into-other-vault"))
+    }
+
+    pub(super) fn given_token(&self) -> Option<&Token> {
+        self.live.first().filter(|_| self.is_token_given)
+    }
+
+    pub(super) fn is_service(&self, endpoint: &Endpoint) -> bool {
+        let binding = self.cluster.as_ref().map(|cluster| &cluster.binding);
+        binding.is_some_and(|of| of.service.is_some() && of.endpoint.address == endpoint.address)
+    }
+
+    /// Those to try before anything is changed. Who gives one gets no other, and another Vault none of the point's.
+    pub(super) fn tokens(&self, is_same: bool) -> Vec<&Token> {
+        match self.is_token_given {
+            true => self.live.iter().take(1).collect(),
+            false => self.live.iter().chain(self.past.iter().filter(|_| is_same)).collect(),
+        }
+    }
+
+    /// Those to try once the point's state is there.
+    pub(super) fn tokens_after(&self) -> impl Iterator<Item = &Token> {
+        self.past.iter().chain(&self.live)
+    }
+
+    /// What a safety file says of where it is from.
+    pub(super) fn origin(&self, outline: Option<&Outline>) -> Origin {
+        Origin {
+            vault: self.nodes.endpoints.clone(),
+            app_binding: self.cluster.as_ref().map(|cluster| cluster.name.to_string()),
+            generation: outline.map(|outline| outline.generation.clone()),
+            ..Origin::default()
+        }
+    }
+}
+
+/// Whether a node is of the Vault with this id, or, where no keys told that, with this name.
+pub(super) fn is_same(standing: &Standing, id: Option<&str>, name: Option<&str>) -> bool {
+    match id {
+        Some(id) => standing.cluster_id == id,
+        None => name == Some(&standing.cluster_name),
+    }
+}
+
+/// `wants_each`: whether each node matters, and not any.
+async fn nodes(
+    vault: &Vault,
+    origin: &Origin,
+    cluster: Option<&Cluster>,
+    wants_each: bool,
+) -> Result<Nodes, RestoreError> {
+    let is_named = |endpoint: &&Endpoint| {
+        let is_it = |address: &String| endpoint.at(address).url().ok() == endpoint.url().ok();
+        vault.addresses.is_empty() || vault.addresses.iter().any(is_it)
+    };
+    let mut addresses = vault.addresses.clone();
+    if addresses.is_empty() && vault.app_binding.is_none() {
+        addresses = origin.vault.iter().map(|endpoint| endpoint.address.clone()).collect();
+    }
+    let mut endpoint = origin.vault.iter().find(is_named).cloned().unwrap_or_default();
+    if let Some(cluster) = cluster {
+        let (own, tls) = (cluster.binding.endpoint.clone(), cluster.binding.tls_secret.as_deref());
+        let own = cluster.with_tls(own, tls).await.map_err(|failure| of_cluster(&failure))?;
+        endpoint = Endpoint { ca: own.ca.clone().or(endpoint.ca), ..own };
+        // A Service leads to no pod that is sealed.
+        if wants_each
+            && vault.addresses.is_empty()
+            && addresses.iter().all(|at| *at == endpoint.address)
+        {
+            let pods = cluster.server().await.ok().flatten().map(|server| cluster.pods(&server));
+            addresses = pods.into_iter().flatten().chain([endpoint.address.clone()]).collect();
+        }
+    }
+    Ok(Nodes::new(&vault.tls.over(endpoint)?, &addresses, cluster))
+}

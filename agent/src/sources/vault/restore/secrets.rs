@@ -1,0 +1,326 @@
+//! Chosen secrets back into a Vault that runs: read out of the point's snapshot on this machine, and written by the
+//! API, each on top of the version that the plan saw.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use agent_archive::vault::{Mount, Secret, State, Version};
+use futures::stream::{self, StreamExt, TryStreamExt};
+use proto_types::Code;
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::decide::{Decision, Live, decide};
+use super::kv::{Found, Kv, Place};
+use super::reach::{Reach, is_same};
+use super::{KIND, Vault};
+use crate::archives::{self, KEYS, Line, Record, ServerError, Share, Taken, blocking, refusal};
+use crate::restore::{
+    Action, Difference, ItemReport, Kept, LeftOut, Outcome, Part, Planned, Report, RestoreError,
+    Run, SafetyFile, Step,
+};
+
+/// What a safety file has in place of a snapshot.
+pub(super) const FILE: &str = "secrets.json";
+const CALLS_AT_ONCE: usize = 8;
+
+/// Secrets with their values, and their mounts.
+#[derive(Default, Serialize, Deserialize)]
+struct Chosen {
+    cluster_id: Option<String>,
+    mounts: Vec<Mount>,
+    secrets: BTreeMap<String, Secret>,
+}
+
+struct One {
+    secret: Secret,
+    place: Place,
+    live: Live,
+    decision: Decision,
+    failure: Option<String>,
+}
+
+pub(super) struct Secrets<'p> {
+    share: Share<'p>,
+    reach: Reach,
+    kv: Kv,
+    version: Option<u64>,
+    cluster_id: String,
+    mounts: Vec<Mount>,
+    /// Of mounts: those that are made, and those of which nothing can be chosen. With why one could not be made.
+    lines: Vec<(Line, Option<String>)>,
+    secrets: Vec<One>,
+}
+
+async fn choose(share: &Share<'_>, reach: &Reach) -> Result<Chosen, RestoreError> {
+    let outline = share.snapshot().await?.vault(share.origin.folder.as_deref())?;
+    let keys = reach.keys.clone();
+    let opened = blocking(move || outline.open(&keys)).await.map_err(|error| {
+        let remedy = match error.code() {
+            Code::KeyMissing | Code::WrongKey if share.origin.generation.is_some() => {
+                "single secrets come out of a snapshot with its unseal keys only: give them with --vault-keys, or \
+                 restore the whole state into a spare Vault"
+            }
+            _ => error.remedy(),
+        };
+        refusal(error.code(), format!("the point's snapshot does not open: {error}"), remedy)
+    })?;
+    let is_chosen = share.chooser();
+    let paths = opened.catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
+    let paths: Vec<String> = paths.cloned().collect();
+    Ok(blocking(move || {
+        let secrets = opened.secrets(paths.iter().map(String::as_str));
+        let (cluster_id, mounts) = (opened.catalog.cluster_id, opened.catalog.mounts);
+        secrets.map(|secrets| Chosen { cluster_id, mounts, secrets })
+    })
+    .await?)
+}
+
+/// `kept`: the secrets of a safety file.
+pub(super) async fn plan<'p>(
+    vault: &Vault,
+    share: Share<'p>,
+    kept: Option<Zeroizing<Vec<u8>>>,
+) -> Result<Secrets<'p>, RestoreError> {
+    share.require_a_record()?;
+    let reach = Reach::of(vault, &share, false).await?;
+    let node = reach.nodes.any().await?;
+    let mut chosen = match kept {
+        Some(bytes) => serde_json::from_slice(&bytes).map_err(|_| {
+            refusal(
+                Code::UnsupportedVersion,
+                "its secrets have another form",
+                "use a newer strongroom",
+            )
+        })?,
+        None => choose(&share, &reach).await?,
+    };
+    let is_chosen = share.chooser();
+    chosen.secrets.retain(|path, _| is_chosen(path.as_bytes()));
+    let is_own = is_same(&node.standing, chosen.cluster_id.as_deref(), None);
+    let is_own = reach.require_same(&node.server, is_own)?;
+    let kv = Kv { token: token(&reach, &node.server, is_own).await?, server: node.server };
+
+    let used: BTreeSet<&str> =
+        chosen.secrets.values().map(|secret| secret.mount.as_str()).collect();
+    let (mut found, mut lines) = (BTreeMap::new(), Vec::new());
+    for mount in &chosen.mounts {
+        let path = mount.path.as_str();
+        if used.contains(path) {
+            found.insert(path.to_owned(), kv.find(path).await?);
+        } else if mount.kv_version.is_none() && is_chosen(path.as_bytes()) {
+            let reason =
+                format!("what {} holds comes back with the whole state only", mount.engine);
+            let line = Line::new(path, "mount", Action::Skip, &reason);
+            lines.push((Line { left_out: Some(LeftOut::Unnamed), ..line }, None));
+        }
+    }
+    let (version, policy) = (vault.version, share.request.on_conflict);
+    let look = async |(path, secret): (String, Secret)| {
+        let (mut live, mut unfit) = (Live::default(), None);
+        let (mount, is_versioned) = match found.get(&secret.mount) {
+            Some(Found::Engine { path, is_versioned }) => (path.clone(), *is_versioned),
+            _ => (secret.mount.clone(), secret.kv_version == 2),
+        };
+        let place = Place { path: path[mount.len()..].to_owned(), mount, is_versioned };
+        match found.get(&secret.mount) {
+            Some(Found::Engine { .. }) => match kv.read(&place).await {
+                Ok(now) => live = now,
+                Err(error) if error.is_forbidden() => {
+                    unfit = Some("the token may not read it".to_owned())
+                }
+                Err(error) => return Err(error),
+            },
+            Some(Found::Unfit(why)) => unfit = Some(why.clone()),
+            Some(Found::Nothing) | None => {}
+        }
+        let mut decision = decide((&path, &secret), version, &live, is_versioned, policy);
+        if let Some(why) = unfit.filter(|_| decision.line.left_out.is_none()) {
+            (decision.line, decision.writes) =
+                (Line::new(&path, "secret", Action::Refused, &why), Vec::new());
+        }
+        Ok(One { secret, place, live, decision, failure: None })
+    };
+    let secrets: Vec<One> =
+        stream::iter(chosen.secrets).map(look).buffered(CALLS_AT_ONCE).try_collect().await?;
+    let written = secrets.iter().filter(|one| one.decision.line.action.writes());
+    for mount in written.map(|one| &one.secret.mount).collect::<BTreeSet<_>>() {
+        if matches!(found.get(mount), Some(Found::Nothing)) {
+            let line = Line::new(mount, "mount", Action::Create, "not mounted");
+            lines.push((Line { is_companion: true, ..line }, None));
+        }
+    }
+    if secrets.is_empty() && lines.is_empty() {
+        return Err(RestoreError::NothingMatches);
+    }
+    let (cluster_id, mounts) = (node.standing.cluster_id, chosen.mounts);
+    Ok(Secrets { share, reach, kv, version, cluster_id, mounts, lines, secrets })
+}
+
+/// The one that was given, or the first at hand that is a root token there.
+async fn token(
+    reach: &Reach,
+    server: &archives::Server,
+    is_own: bool,
+) -> Result<archives::Token, RestoreError> {
+    if let Some(given) = reach.given_token() {
+        return Ok(given.clone());
+    }
+    for token in reach.tokens(is_own) {
+        if super::super::api::may(server, token, [("update", "sys/mounts/any")]).await
+            == Some([true])
+        {
+            return Ok(token.clone());
+        }
+    }
+    let remedy =
+        "give one that may read and write these secrets: VAULT_TOKEN, or --vault-token-file";
+    Err(refusal(
+        Code::PermissionDenied,
+        "there is no token, nor a root token that this Vault knows",
+        remedy,
+    ))
+}
+
+impl Secrets<'_> {
+    fn all_lines(&self) -> impl Iterator<Item = &Line> {
+        self.lines
+            .iter()
+            .map(|(line, _)| line)
+            .chain(self.secrets.iter().map(|one| &one.decision.line))
+    }
+
+    async fn write(&self, one: &One) -> Result<(), String> {
+        let One { secret, place, live, decision, .. } = one;
+        let said = |error: ServerError| match &error {
+            ServerError::Refused { words, .. } if words.contains("check-and-set") => {
+                "somebody wrote it since the plan was made; that stays".to_owned()
+            }
+            _ => error.to_string(),
+        };
+        // An engine without versions has no check-and-set: this leaves a moment instead of the whole restore.
+        if !place.is_versioned
+            && !self.kv.read(place).await.map_err(said)?.has(live.data.as_deref())
+        {
+            return Err("somebody wrote it since the plan was made; that stays".to_owned());
+        }
+        for write in &decision.writes {
+            self.kv.write(place, secret, write).await.map_err(said)?;
+        }
+        Ok(())
+    }
+
+    /// With whether it was compared.
+    async fn compared(&self, one: &One) -> (ItemReport, bool) {
+        let Decision { line, has_metadata, .. } = &one.decision;
+        if let Some(failure) = &one.failure {
+            return (line.ended(Outcome::Failed, failure), false);
+        }
+        if !line.action.writes() && line.action != Action::Unchanged {
+            return (line.as_planned(), false);
+        }
+        let data = one.secret.version(self.version).and_then(|version| version.data.as_deref());
+        match self.kv.read(&one.place).await {
+            Ok(now) if !now.has(data) => {
+                (line.ended(Outcome::NotEqual, "its value is another"), true)
+            }
+            Ok(now) if *has_metadata && now.custom_metadata != one.secret.custom_metadata => {
+                (line.ended(Outcome::NotEqual, "its custom metadata is other"), true)
+            }
+            Ok(_) => (line.as_planned(), true),
+            Err(error) => (line.ended(Outcome::NotCompared, error), false),
+        }
+    }
+}
+
+impl Part for Secrets<'_> {
+    fn target(&self) -> &'static str {
+        KIND.name
+    }
+
+    fn to(&self) -> String {
+        self.kv.server.address().to_owned()
+    }
+
+    fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_> {
+        Box::new(self.all_lines().map(Line::planned))
+    }
+
+    fn differences(&self) -> Step<'_, Vec<Difference>> {
+        Box::pin(async move { Ok(self.all_lines().filter_map(Line::difference).collect()) })
+    }
+
+    fn keep<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Option<Kept>> {
+        Box::pin(async move {
+            let about = "secrets of Vault that a restore overwrote".to_owned();
+            let mut taken = Taken::new(SafetyFile::SOURCE, &self.reach.origin(None), about);
+            let (cluster_id, mounts) = (Some(self.cluster_id.clone()), self.mounts.clone());
+            let mut kept = Chosen { cluster_id, mounts, secrets: BTreeMap::new() };
+            for One { secret, place, live, decision, .. } in &self.secrets {
+                if decision.line.action != Action::Overwrite {
+                    continue;
+                }
+                let (number, data) = (live.current.max(1), live.data.clone());
+                let secret = Secret {
+                    mount: secret.mount.clone(),
+                    kv_version: if place.is_versioned { 2 } else { 1 },
+                    current: number,
+                    versions: vec![Version { number, created_ms: None, state: State::There, data }],
+                    custom_metadata: live.custom_metadata.clone(),
+                    ..Secret::default()
+                };
+                let record: Record = super::super::records::of_secret(&secret);
+                taken.add_record(decision.line.path.as_str(), record);
+                kept.secrets.insert(decision.line.path.clone(), secret);
+            }
+            if kept.secrets.is_empty() {
+                return Ok(None);
+            }
+            taken.add_key(FILE, serde_json::to_vec(&kept).unwrap_or_default().into());
+            taken.add_key(KEYS, self.reach.of_point.bytes());
+            let directory = self.share.safety_directory();
+            archives::keep(self.share.point, &directory, KIND.name, taken, &run.progress).await
+        })
+    }
+
+    fn apply<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, ()> {
+        Box::pin(async move {
+            for (line, failure) in self.lines.iter_mut().filter(|(line, _)| line.action.writes()) {
+                for mount in self.mounts.iter().filter(|mount| mount.path == line.path) {
+                    *failure = self.kv.mount(mount).await.err().map(|error| error.to_string());
+                }
+            }
+            let write = async |one: &One| match one.decision.writes.is_empty() {
+                true => None,
+                false => self.write(one).await.err(),
+            };
+            let failures: Vec<_> =
+                stream::iter(&self.secrets).map(write).buffered(CALLS_AT_ONCE).collect().await;
+            self.secrets.iter_mut().zip(failures).for_each(|(one, failure)| one.failure = failure);
+            Ok(())
+        })
+    }
+
+    fn compare<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, Report> {
+        Box::pin(async move {
+            let compared = stream::iter(&self.secrets).map(|one| self.compared(one));
+            let compared: Vec<_> = compared.buffered(CALLS_AT_ONCE).collect().await;
+            let of_mount = |(line, failure): &(Line, Option<String>)| match failure {
+                Some(failure) => line.ended(Outcome::Failed, failure),
+                None => line.as_planned(),
+            };
+            let written = self.secrets.iter().filter(|one| one.failure.is_none());
+            let written = written.map(|one| &one.decision.line).filter(|line| line.action.writes());
+            Ok(Report {
+                compared: compared.iter().filter(|(_, is_compared)| *is_compared).count() as u64,
+                bytes_written: written.map(|line| line.bytes).sum(),
+                items: self
+                    .lines
+                    .iter()
+                    .map(of_mount)
+                    .chain(compared.into_iter().map(|(item, _)| item))
+                    .collect(),
+                ..Report::default()
+            })
+        })
+    }
+}

@@ -1,0 +1,56 @@
+//! The rights that a Vault's source needs in its cluster: to read the objects that its AppBinding names, and no others.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::VaultConfig;
+use super::binding::Unsealer;
+use super::cluster::{BINDINGS, Cluster, SERVERS};
+use crate::kubernetes::{Account, Api, ApiFailure, Connection};
+
+/// A role and its binding for the source of this name; nothing for one without an AppBinding.
+///
+/// # Errors
+/// When the AppBinding or its VaultServer cannot be read.
+pub async fn rights(
+    source: &str,
+    config: &VaultConfig,
+    api: &Api,
+    account: &Account,
+) -> Result<Vec<Value>, ApiFailure> {
+    let Some(name) = &config.app_binding else { return Ok(Vec::new()) };
+    let cluster = Cluster::read(api.clone(), Connection::default(), name).await?;
+    let (binding, consul) =
+        (&cluster.binding, cluster.server().await?.and_then(|server| server.consul));
+    let rule = |[group, plural]: [&str; 2], names: Value, verbs: &[&str]| json!({ "apiGroups": [group], "resources": [plural], "resourceNames": names, "verbs": verbs });
+    let mut rules = vec![rule(BINDINGS, json!([name.name]), &["get"])];
+    rules.extend(binding.server.iter().map(|server| rule(SERVERS, json!([server]), &["get"])));
+    let token = match &consul {
+        _ if config.token_file.is_some() => None,
+        Some(consul) => consul.token_secret.as_ref(),
+        None => binding.token.as_ref().map(|(secret, _)| secret),
+    };
+    let keys = match &binding.unsealer {
+        Unsealer::Secret(secret) => Some(secret),
+        Unsealer::None | Unsealer::Elsewhere(_) => None,
+    };
+    let of_consul = consul.as_ref().and_then(|consul| consul.tls_secret.as_ref());
+    let read = [
+        token,
+        keys.filter(|_| config.keys_file.is_none()),
+        binding.tls_secret.as_ref(),
+        of_consul,
+    ];
+    let read: BTreeSet<&String> = read.into_iter().flatten().collect();
+    // A rule without names is for all.
+    if !read.is_empty() {
+        rules.push(rule(["", "secrets"], json!(read), &["get"]));
+    }
+    if let Some(keys) = keys.filter(|_| account.restores) {
+        rules.push(rule(["", "secrets"], json!([keys]), &["get", "update"]));
+        // By its name nothing can be made that is not there yet.
+        rules.push(json!({ "apiGroups": [""], "resources": ["secrets"], "verbs": ["create"] }));
+    }
+    Ok(account.role(&format!("{}-{source}", account.name), &name.namespace, &rules).to_vec())
+}

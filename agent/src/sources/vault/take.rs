@@ -1,0 +1,51 @@
+//! One snapshot of Vault's leader. Vault does not look whether it still leads, and answers 200 whatever follows: both
+//! are found out here.
+
+use std::path::Path;
+use std::time::Duration;
+
+use agent_archive::{Product, Snapshot};
+use http::Method;
+
+use super::api::{Active, Canary, SNAPSHOT};
+use crate::archives::{Miss, Token, blocking};
+
+/// A snapshot that is whole, of a node that led in one term of office from before its first byte until after its last.
+/// With `writes`, and a token that may, it also has a write that a majority acknowledged just before.
+pub(super) async fn attested(
+    active: &Active,
+    token: &Token,
+    directory: &Path,
+    stall: Duration,
+    writes: bool,
+) -> Result<Snapshot, Miss> {
+    let server = &active.server;
+    let canary = match writes {
+        true => Canary::write(server, token).await?,
+        false => None,
+    };
+    let download =
+        server.request(Method::GET, SNAPSHOT, Some(token)).download(directory, stall).await;
+    let still_leads = active.still_leads().await;
+    if let Some(canary) = &canary {
+        canary.remove().await;
+    }
+    let (_, bytes) = download.map_err(Miss::of_download)?;
+    if !still_leads.map_err(Miss::of_download)? {
+        return Err(Miss::Spoilt(format!("{} did not lead to its end", server.address())));
+    }
+    let mut sought = canary.map(|canary| canary.name);
+    let (snapshot, lacking) = blocking(move || {
+        let snapshot = Snapshot::check_with(bytes, &mut |key| {
+            sought.take_if(|name| key.ends_with(name.as_str()));
+        });
+        (snapshot, sought)
+    })
+    .await;
+    let snapshot = snapshot?;
+    snapshot.require_exact(Product::Vault)?;
+    match lacking {
+        Some(_) => Err(Miss::Spoilt("it lacks a write that was acknowledged before it".to_owned())),
+        None => Ok(snapshot),
+    }
+}

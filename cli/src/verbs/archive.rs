@@ -1,0 +1,87 @@
+//! What the verbs on snapshot files of Vault and Consul share: the file read to its end, and what is said of every one.
+
+use std::path::Path;
+
+use agent::shown::{self, plain};
+use agent_archive::{Flaw, Product, Server, Snapshot};
+use proto_types::{ByteCount, LogTime, count};
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::when;
+
+/// What is wrong with a file.
+pub(super) fn flawed(path: &Path) -> impl Fn(Flaw) -> CliError {
+    move |flaw| {
+        CliError::new(flaw.code(), format!("{}: {flaw}", shown::path(path)))
+            .with_remedy(flaw.remedy())
+    }
+}
+
+pub(super) fn open(path: &Path) -> Result<Snapshot> {
+    agent::archives::open_file(path).map_err(flawed(path))
+}
+
+/// Whether a name is this one, or beneath it as beneath a folder.
+pub(super) fn is_within(name: &[u8], folder: &str) -> bool {
+    let folder = folder.trim_matches('/').as_bytes();
+    folder.is_empty()
+        || name.strip_prefix(folder).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+}
+
+/// A snapshot that is whole.
+#[derive(Serialize)]
+pub(super) struct ArchiveView<'a> {
+    file: String,
+    product: Product,
+    index: u64,
+    term: u64,
+    /// By the server's clock.
+    taken: String,
+    #[serde(skip)]
+    taken_at: LogTime,
+    state_bytes: u64,
+    records: u64,
+    servers: &'a [Server],
+}
+
+impl<'a> ArchiveView<'a> {
+    pub(super) fn of(path: &Path, snapshot: &'a Snapshot) -> Self {
+        let (meta, taken) = (&snapshot.archive.meta, snapshot.archive.taken);
+        let taken_at = LogTime::from_millis(taken.saturating_mul(1000));
+        Self {
+            file: shown::path(path),
+            product: snapshot.product,
+            index: meta.index,
+            term: meta.term,
+            taken: when::rfc3339(taken_at),
+            taken_at,
+            state_bytes: meta.size,
+            records: snapshot.records,
+            servers: meta.servers(),
+        }
+    }
+
+    /// For a sheet.
+    pub(super) fn rows(&self, context: &Context) -> Vec<(&'static str, String)> {
+        let Self { file, index, term, .. } = self;
+        let (taken, product) =
+            (when::local(self.taken_at, context.now.time_zone()), self.product.name());
+        let servers: Vec<String> = self.servers.iter().map(|server| plain(&server.id)).collect();
+        let (records, bytes) = (count(self.records, "record"), ByteCount::new(self.state_bytes));
+        vec![
+            ("file", format!("{file}, a snapshot of {product}")),
+            ("taken", format!("{taken}, at index {index} of term {term}")),
+            ("servers", servers.join(", ")),
+            ("whole", format!("gzip, tar, members and sums; {records} in {bytes}")),
+        ]
+    }
+}
+
+/// Labels with their sentences.
+pub(super) fn sheet(rows: &[(&str, String)]) -> String {
+    let rows: Vec<(&str, &str)> =
+        rows.iter().map(|(label, text)| (*label, text.as_str())).collect();
+    crate::output::sheet(&rows)
+}

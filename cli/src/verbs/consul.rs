@@ -1,0 +1,176 @@
+//! `strongroom consul`: a snapshot file of Consul, judged and read on this machine. Nobody is asked anything.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use agent::shown::plain;
+use agent_archive::consul::{Key, type_name};
+use agent_archive::{Product, Snapshot};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use clap::{Args, Subcommand};
+use proto_types::{ByteCount, Code};
+use serde::Serialize;
+
+use super::archive::{self, ArchiveView, flawed, is_within, sheet};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::Rows;
+
+/// Verbs on snapshots of Consul.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// List keys with their sizes and flags; no values
+    #[command(visible_alias = "ls")]
+    List(ListArgs),
+    /// Print the value of one key, as it is
+    Get(GetArgs),
+    /// Check that a snapshot is whole, and say what is in it
+    Verify(VerifyArgs),
+}
+
+/// Arguments of `consul list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// The snapshot
+    file: PathBuf,
+    /// Only this folder or key [default: all]
+    path: Option<String>,
+}
+
+/// Arguments of `consul get`.
+#[derive(Debug, Args)]
+pub struct GetArgs {
+    /// The snapshot
+    file: PathBuf,
+    /// The key, as app/db/url
+    key: String,
+}
+
+/// Arguments of `consul verify`.
+#[derive(Debug, Args)]
+pub struct VerifyArgs {
+    /// The snapshot
+    file: PathBuf,
+}
+
+#[derive(Serialize)]
+struct KeyView {
+    key: String,
+    flags: u64,
+    bytes: usize,
+    modify_index: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+    /// Where it is text.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
+}
+
+impl KeyView {
+    fn of(key: &Key) -> Self {
+        Self {
+            key: String::from_utf8_lossy(&key.name).into_owned(),
+            flags: key.flags,
+            bytes: key.value.len(),
+            modify_index: key.modify_index,
+            value_base64: None,
+            value: None,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct ListView {
+    keys: Vec<KeyView>,
+}
+
+#[derive(Serialize)]
+struct VerifyView<'a> {
+    #[serde(flatten)]
+    archive: ArchiveView<'a>,
+    /// How many records have each type.
+    types: &'a BTreeMap<u8, u64>,
+    /// Whether a token that may do everything is in it.
+    has_management_token: bool,
+    /// Beneath which a Vault keeps its data.
+    vaults: Vec<&'a str>,
+}
+
+pub(crate) fn run(verb: Verb, context: &Context) -> Result<()> {
+    match verb {
+        Verb::List(ListArgs { file, path }) => {
+            list(&file, path.as_deref().unwrap_or_default(), context)
+        }
+        Verb::Get(GetArgs { file, key }) => get(&file, key.trim_start_matches('/'), context),
+        Verb::Verify(VerifyArgs { file }) => verify(&file, &archive::open(&file)?, context),
+    }
+}
+
+fn missing(name: &str) -> CliError {
+    CliError::new(Code::NothingMatches, format!("the snapshot has no key {name}"))
+        .with_remedy("`strongroom consul list FILE` prints those that it has")
+}
+
+fn list(file: &Path, folder: &str, context: &Context) -> Result<()> {
+    let mut keys = Vec::new();
+    let mut see = |key: Key| keys.extend(is_within(&key.name, folder).then(|| KeyView::of(&key)));
+    archive::open(file)?.consul(&mut see).map_err(flawed(file))?;
+    if keys.is_empty() && !folder.trim_matches('/').is_empty() {
+        return Err(missing(folder));
+    }
+    keys.sort_by(|a, b| a.key.cmp(&b.key));
+    context.screen.show(&ListView { keys }, |view| {
+        let mut rows = Rows::new(&["KEY", "SIZE", "FLAGS", "CHANGED AT INDEX"]);
+        for KeyView { key, flags, bytes, modify_index, .. } in &view.keys {
+            let size = ByteCount::new(*bytes as u64).to_string();
+            rows.push([key.clone(), size, flags.to_string(), modify_index.to_string()]);
+        }
+        if rows.is_empty() { "the snapshot has no keys\n".to_owned() } else { rows.render() }
+    })
+}
+
+fn get(file: &Path, name: &str, context: &Context) -> Result<()> {
+    let mut found = None;
+    let mut see =
+        |key: Key| found = Some(key).filter(|key| key.name == name.as_bytes()).or(found.take());
+    archive::open(file)?.consul(&mut see).map_err(flawed(file))?;
+    let key = found.ok_or_else(|| missing(name))?;
+    if !context.screen.is_json() {
+        return context.screen.value(&key.value);
+    }
+    let (value_base64, value) =
+        (BASE64_STANDARD.encode(&key.value), std::str::from_utf8(&key.value).ok());
+    let value = value.map(str::to_owned);
+    context.screen.json(&KeyView { value_base64: Some(value_base64), value, ..KeyView::of(&key) })
+}
+
+fn verify(file: &Path, snapshot: &Snapshot, context: &Context) -> Result<()> {
+    snapshot.require_exact(Product::Consul).map_err(flawed(file))?;
+    let view = VerifyView {
+        archive: ArchiveView::of(file, snapshot),
+        types: &snapshot.types,
+        has_management_token: snapshot.consul(&mut drop).map_err(flawed(file))?.is_some(),
+        vaults: snapshot.vault_folders(),
+    };
+    context.screen.show(&view, |view| {
+        let of_type = |(kind, number): (&u8, &u64)| {
+            let name = type_name(*kind).map_or_else(|| format!("type {kind}").into(), Cow::from);
+            format!("{name}: {number}")
+        };
+        let mut rows = view.archive.rows(context);
+        rows.push(("holds", view.types.iter().map(of_type).collect::<Vec<_>>().join("; ")));
+        if view.has_management_token {
+            rows.push((
+                "in clear",
+                "a token that may do everything: keep the file as you keep that".to_owned(),
+            ));
+        }
+        let vault = |folder: &&str| {
+            ("vault", format!("beneath {}: `strongroom vault` opens it", plain(folder)))
+        };
+        rows.extend(view.vaults.iter().map(vault));
+        sheet(&rows)
+    })
+}

@@ -1,0 +1,60 @@
+//! The options of `strongroom restore` that are about Consul: into which one, and by what token.
+
+use std::path::PathBuf;
+
+use agent::restore::Target;
+use agent::sources::consul::restore::Consul;
+use clap::Args;
+
+use super::server::{Variables, variable};
+use crate::error::Result;
+
+const VARIABLES: Variables = Variables {
+    token: "CONSUL_HTTP_TOKEN",
+    ca: "CONSUL_CACERT",
+    certificate: "CONSUL_CLIENT_CERT",
+    key: "CONSUL_CLIENT_KEY",
+    server_name: "CONSUL_TLS_SERVER_NAME",
+};
+
+/// Arguments of a restore into Consul.
+#[derive(Debug, Args)]
+#[group(skip)]
+#[command(next_help_heading = "Consul")]
+pub(super) struct ConsulArgs {
+    /// Restore into Consul: the keys that --include chooses, as 'kv/app/**', or without it the whole state
+    #[arg(long)]
+    to_consul: bool,
+    /// The address of a server or an agent [default: CONSUL_HTTP_ADDR, else as the point has it]
+    #[arg(long, value_name = "URL", requires = "to_consul")]
+    consul_address: Option<String>,
+    /// Whom its certificate is from [default: CONSUL_CACERT]
+    #[arg(long, value_name = "FILE", requires = "to_consul")]
+    consul_ca: Option<PathBuf>,
+    /// A file with the token to write by [default: CONSUL_HTTP_TOKEN, else the point's bootstrap token]
+    #[arg(long, value_name = "FILE", requires = "to_consul")]
+    consul_token_file: Option<PathBuf>,
+}
+
+impl ConsulArgs {
+    /// The Consul, if one is restored into.
+    pub(super) fn target(&self) -> Result<Option<Box<dyn Target>>> {
+        if !self.to_consul {
+            return Ok(None);
+        }
+        // As Consul's own program reads it.
+        let with_scheme = |address: String| match variable("CONSUL_HTTP_SSL").as_deref() {
+            _ if address.contains("://") => address,
+            Some("true" | "1") => format!("https://{address}"),
+            _ => format!("http://{address}"),
+        };
+        Ok(Some(Box::new(Consul {
+            address: self
+                .consul_address
+                .clone()
+                .or_else(|| variable("CONSUL_HTTP_ADDR").map(with_scheme)),
+            tls: VARIABLES.tls(self.consul_ca.as_deref()),
+            token: VARIABLES.token(self.consul_token_file.as_deref())?,
+        })))
+    }
+}

@@ -1,0 +1,127 @@
+//! `strongroom vault get`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use agent::shown::plain;
+use agent_archive::vault::{Secret, State, Version};
+use clap::Args;
+use proto_types::{Code, LogTime};
+use serde_json::value::RawValue;
+
+use super::keys::KeyArgs;
+use super::list::{meant, missing};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::Rows;
+use crate::verbs::archive::{flawed, is_within, sheet};
+use crate::when;
+
+/// Arguments of `vault get`.
+#[derive(Debug, Args)]
+pub struct GetArgs {
+    /// The snapshot
+    file: PathBuf,
+    /// The secret, as secret/shop/db
+    path: String,
+    /// This version, a deleted one too [default: the newest]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
+    version: Option<u64>,
+    /// Only the value of this field, as it is
+    #[arg(long, value_name = "NAME")]
+    field: Option<String>,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+/// A text without its quotes, all else as JSON.
+pub(super) fn text(value: &RawValue) -> String {
+    serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned())
+}
+
+pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
+    let [opened] = arguments.keys.open([&arguments.file])?;
+    let (catalog, screen) = (&opened.catalog, &context.screen);
+    let path = meant(catalog, &arguments.path);
+    let secrets = opened.secrets([path.as_str()]).map_err(flawed(&arguments.file))?;
+    let Some(secret) = secrets.get(&path) else {
+        let is_folder = catalog.secrets.keys().any(|name| is_within(name.as_bytes(), &path));
+        let folder =
+            CliError::new(Code::NothingMatches, format!("{path} is a folder, and no secret"));
+        let folder = folder.with_remedy("`strongroom vault list` prints what is in it");
+        return Err(if is_folder { folder } else { missing(catalog, &path) });
+    };
+    let (version, data) = wanted(&path, secret, arguments.version)?;
+    if version.state == State::Deleted {
+        screen.note(&format!(
+            "version {} was deleted by then; Vault still had its value",
+            version.number
+        ));
+    }
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(data.get()).unwrap_or_default();
+    let Some(name) = &arguments.field else {
+        return screen.show(&data, |_| describe(&path, secret, version, &fields, context));
+    };
+    let Some(value) = fields.get(name) else {
+        let has = fields.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let error = CliError::new(Code::NothingMatches, format!("{path} has no field {name}"));
+        return Err(error.with_remedy(format!("it has {}", plain(&has))));
+    };
+    if screen.is_json() { screen.json(value) } else { screen.value(text(value).as_bytes()) }
+}
+
+fn wanted<'s>(
+    path: &str,
+    secret: &'s Secret,
+    number: Option<u64>,
+) -> Result<(&'s Version, &'s RawValue)> {
+    if secret.kv_version == 1 && number.is_some() {
+        let error = CliError::usage(format!(
+            "--version: {} is kv version 1, which keeps none",
+            secret.mount
+        ));
+        return Err(error.with_remedy("leave it out; an older snapshot has what was there before"));
+    }
+    let version = secret.version(number);
+    if let Some(found) = version.and_then(|version| Some((version, version.data.as_deref()?))) {
+        return Ok(found);
+    }
+    let words = match (version, number) {
+        (Some(version), _) => {
+            format!("version {} of {path} was destroyed before the snapshot", version.number)
+        }
+        (None, Some(number)) => format!("the snapshot has no version {number} of {path}"),
+        (None, None) => format!("{path} has metadata and no version"),
+    };
+    let has =
+        Some(secret.versions_text()).filter(|has| !has.is_empty()).unwrap_or("none".to_owned());
+    let remedy =
+        format!("its versions here: {has}; choose one with --version, or take another snapshot");
+    Err(CliError::new(Code::NothingMatches, words).with_remedy(remedy))
+}
+
+fn describe(
+    path: &str,
+    secret: &Secret,
+    version: &Version,
+    fields: &BTreeMap<String, &RawValue>,
+    context: &Context,
+) -> String {
+    let mut about = vec![("path", plain(path))];
+    if let Some(created) = version.created_ms {
+        let created = when::local(LogTime::from_millis(created), context.now.time_zone());
+        about.push((
+            "version",
+            format!("{} of {}, written {created}", version.number, secret.current),
+        ));
+    }
+    about.extend(
+        secret
+            .custom_metadata
+            .iter()
+            .map(|(key, value)| ("metadata", plain(&format!("{key}={value}")))),
+    );
+    let mut rows = Rows::new(&["FIELD", "VALUE"]);
+    fields.iter().for_each(|(name, value)| rows.push([name.clone(), text(value)]));
+    format!("{}\n{}", sheet(&about), rows.render())
+}

@@ -1,0 +1,124 @@
+//! From a file to the Vault in it, opened by unseal keys out of files or from the terminal.
+
+use std::io::{ErrorKind, IsTerminal};
+use std::path::{Path, PathBuf};
+
+use agent::shown;
+use agent::sources::vault::read_keys;
+use agent_archive::vault::{Keys, OpenError, Opened, Outline};
+use agent_archive::{Flaw, Product};
+use clap::Args;
+use proto_types::Code;
+use zeroize::Zeroizing;
+
+use crate::error::{CliError, Result};
+use crate::share_entry::{SLIPS_MAX, Unseen};
+use crate::verbs::archive::{self, flawed};
+
+const FORMS: &str = "--keys takes what `vault operator init` printed, as text or JSON; the unsealer's Secret as YAML \
+                     or JSON, or mounted as a directory; or a key on each line, in hex or base64";
+
+/// What opens a snapshot.
+#[derive(Debug, Args)]
+pub(super) struct KeyArgs {
+    /// Unseal keys: what `vault operator init` printed, the unsealer's Secret, or one on each line; may stand several
+    /// times [default: asked for on the terminal]
+    #[arg(long, value_name = "FILE")]
+    pub(super) keys: Vec<PathBuf>,
+    /// In a snapshot of Consul that holds several Vaults: the `path` of this one's storage
+    #[arg(long, value_name = "FOLDER")]
+    consul_path: Option<String>,
+}
+
+/// The keys in all of these files.
+pub(crate) fn read_all(files: &[PathBuf]) -> Result<Keys> {
+    let mut keys = Keys::default();
+    for file in files {
+        keys.extend(read_keys(file).map_err(|error| match error.code() {
+            Code::LocalIo => CliError::new(error.code(), error.to_string()),
+            code => CliError::new(code, error.to_string()).with_remedy(FORMS),
+        })?);
+    }
+    Ok(keys)
+}
+
+/// Why the Vault in a file does not open.
+pub(super) fn shut(path: &Path) -> impl Fn(OpenError) -> CliError {
+    move |error| {
+        CliError::new(error.code(), format!("{}: {error}", shown::path(path)))
+            .with_remedy(error.remedy())
+    }
+}
+
+impl KeyArgs {
+    /// The Vault in a file, as far as one sees it without keys.
+    pub(super) fn outline(&self, path: &Path) -> Result<Outline> {
+        let snapshot = archive::open(path)?;
+        let folders = snapshot.vault_folders();
+        match (snapshot.product, &self.consul_path, snapshot.vault(self.consul_path.as_deref())) {
+            (Product::Vault, Some(_), _) => Err(CliError::usage(format!(
+                "--consul-path: {} is Vault's own snapshot",
+                shown::path(path)
+            ))),
+            (Product::Consul, _, Err(Flaw::OtherProduct(_) | Flaw::Lacks(_)))
+                if !folders.is_empty() =>
+            {
+                let (path, folders) = (shown::path(path), folders.join(", "));
+                let words = format!(
+                    "{path} is a snapshot of Consul, with Vault's storage beneath {folders}"
+                );
+                Err(CliError::usage(words).with_remedy("name one of them with --consul-path"))
+            }
+            (.., outline) => outline.map_err(flawed(path)),
+        }
+    }
+
+    /// Opens each of some files. What is typed for one is tried on the next.
+    pub(super) fn open<const N: usize>(&self, paths: [&Path; N]) -> Result<[Opened; N]> {
+        let mut keys = read_all(&self.keys)?;
+        let mut opened = Vec::new();
+        for path in paths {
+            let outline = self.outline(path)?;
+            if self.keys.is_empty() && outline.seal.is_shamir() && outline.fitting(&keys).is_err() {
+                keys.extend(ask(path, &outline)?);
+            }
+            opened.push(outline.open(&keys).map_err(shut(path))?);
+        }
+        opened.try_into().map_err(|_| CliError::new(Code::Internal, "a file was not opened"))
+    }
+}
+
+fn ask(path: &Path, outline: &Outline) -> Result<Keys> {
+    let wants = format!(
+        "{} wants {} of generation {}",
+        shown::path(path),
+        outline.seal,
+        outline.short_generation()
+    );
+    if !std::io::stdin().is_terminal() {
+        let words = format!("{wants}, and there is no terminal to ask for them");
+        return Err(CliError::new(Code::KeyMissing, words).with_remedy(FORMS));
+    }
+    let failed = |error: std::io::Error| {
+        CliError::new(Code::LocalIo, format!("cannot ask on the terminal: {error}"))
+    };
+    let _unseen = Unseen::begin().map_err(failed)?;
+    let (mut keys, mut before, mut slips) = (Keys::default(), format!("{wants}\n"), 0);
+    let threshold = usize::from(outline.seal.threshold.max(1));
+    while keys.shares.len() < threshold && slips < SLIPS_MAX {
+        let number = keys.shares.len() + 1;
+        let prompt = format!(
+            "{}unseal key {number} of {threshold} (not shown): ",
+            std::mem::take(&mut before)
+        );
+        let typed = match rpassword::prompt_password(prompt) {
+            Ok(typed) if !typed.trim().is_empty() => Zeroizing::new(typed),
+            Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(failed(error)),
+            Ok(_) | Err(_) => break,
+        };
+        if let Err(error) = keys.add_share(format!("key {number} as typed"), &typed) {
+            (before, slips) = (format!("{error}; type it again\n"), slips + 1);
+        }
+    }
+    Ok(keys)
+}

@@ -1,0 +1,175 @@
+//! `strongroom vault list`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use agent::shown::plain;
+use agent_archive::vault::{Catalog, Mount, Secret, State};
+use clap::Args;
+use proto_types::{Code, LogTime, count};
+use serde::Serialize;
+
+use super::keys::KeyArgs;
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::Rows;
+use crate::verbs::archive::is_within;
+use crate::when;
+
+/// Arguments of `vault list`.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// The snapshot
+    file: PathBuf,
+    /// Only this mount, folder or secret, as secret/shop [default: all, with the mounts]
+    path: Option<String>,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Serialize)]
+struct ListView<'a> {
+    mounts: Vec<&'a Mount>,
+    secrets: Vec<SecretView<'a>>,
+}
+
+#[derive(Serialize)]
+struct SecretView<'a> {
+    path: &'a str,
+    mount: &'a str,
+    kv_version: u8,
+    /// None where the engine keeps no versions.
+    current_version: Option<u64>,
+    updated: Option<String>,
+    custom_metadata: &'a BTreeMap<String, String>,
+    versions: Vec<VersionView>,
+    #[serde(skip)]
+    secret: &'a Secret,
+}
+
+#[derive(Serialize)]
+struct VersionView {
+    version: u64,
+    created: Option<String>,
+    state: State,
+}
+
+impl<'a> SecretView<'a> {
+    fn of((path, secret): (&'a String, &'a Secret)) -> Self {
+        let time = |millis: Option<u64>| millis.map(LogTime::from_millis).map(when::rfc3339);
+        let is_versioned = secret.kv_version == 2;
+        let versions = secret.versions.iter().filter(|_| is_versioned);
+        Self {
+            path,
+            mount: &secret.mount,
+            kv_version: secret.kv_version,
+            current_version: is_versioned.then_some(secret.current),
+            updated: time(secret.updated_ms),
+            custom_metadata: &secret.custom_metadata,
+            versions: versions
+                .map(|of| VersionView {
+                    version: of.number,
+                    created: time(of.created_ms),
+                    state: of.state,
+                })
+                .collect(),
+            secret,
+        }
+    }
+}
+
+/// A path as it is in the snapshot. Policies and `vault read` have `data/` or `metadata/` behind the mount.
+pub(super) fn meant(catalog: &Catalog, typed: &str) -> String {
+    let typed = typed.trim_start_matches('/');
+    if catalog.secrets.keys().any(|path| is_within(path.as_bytes(), typed)) {
+        return typed.to_owned();
+    }
+    let mut versioned = catalog.mounts.iter().filter(|mount| mount.kv_version == Some(2));
+    let without = versioned.find_map(|mount| {
+        let rest = typed.strip_prefix(&mount.path)?;
+        Some(mount.path.clone() + rest.strip_prefix("data/").or(rest.strip_prefix("metadata/"))?)
+    });
+    without.unwrap_or_else(|| typed.to_owned())
+}
+
+/// Says that nothing is at a path, and what is.
+pub(super) fn missing(catalog: &Catalog, path: &str) -> CliError {
+    let mount = catalog.mounts.iter().find(|mount| format!("{path}/").starts_with(&mount.path));
+    let readable = catalog.mounts.iter().filter(|mount| mount.kv_version.is_some());
+    let readable: Vec<&str> = readable.map(|mount| mount.path.as_str()).collect();
+    let remedy = match mount {
+        Some(mount) if mount.kv_version.is_none() => format!(
+            "{} is a mount of {}, and only secrets of kv can be read: restore the snapshot into a spare Vault",
+            mount.path, mount.engine
+        ),
+        Some(mount) => format!("`strongroom vault list FILE {}` prints what is there", mount.path),
+        None if readable.is_empty() => "it has no mount of kv".to_owned(),
+        None => format!("a path begins with its mount: {}", readable.join(", ")),
+    };
+    CliError::new(Code::NothingMatches, format!("the snapshot has no secret {path}"))
+        .with_remedy(plain(&remedy))
+}
+
+pub(super) fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
+    let [opened] = arguments.keys.open([&arguments.file])?;
+    let catalog = &opened.catalog;
+    let path = meant(catalog, arguments.path.as_deref().unwrap_or_default());
+    let secrets = catalog.secrets.iter().filter(|(name, _)| is_within(name.as_bytes(), &path));
+    let view = ListView {
+        mounts: catalog
+            .mounts
+            .iter()
+            .filter(|mount| is_within(mount.path.as_bytes(), &path))
+            .collect(),
+        secrets: secrets.map(SecretView::of).collect(),
+    };
+    if view.mounts.is_empty() && view.secrets.is_empty() {
+        return Err(missing(catalog, &path));
+    }
+    if catalog.unopened > 0 {
+        context.screen.note("namespaces with seals of their own are not listed");
+    }
+    context.screen.show(&view, |view| {
+        let is_one_of_kv = matches!(view.mounts[..], [mount] if mount.kv_version.is_some());
+        let tables = [
+            (!view.mounts.is_empty() && (!is_one_of_kv || view.secrets.is_empty()))
+                .then(|| mounts(view)),
+            (!view.secrets.is_empty()).then(|| secrets_table(view, context)),
+        ];
+        tables.into_iter().flatten().collect::<Vec<_>>().join("\n")
+    })
+}
+
+fn mounts(view: &ListView<'_>) -> String {
+    let mut secrets: BTreeMap<&str, u64> = BTreeMap::new();
+    view.secrets.iter().for_each(|secret| *secrets.entry(secret.mount).or_default() += 1);
+    let mut rows = Rows::new(&["MOUNT", "ENGINE", "HOLDS"]);
+    for mount in &view.mounts {
+        rows.push(match mount.kv_version {
+            Some(version) => {
+                let number = secrets.get(mount.path.as_str()).copied().unwrap_or(0);
+                [mount.path.clone(), format!("kv {version}"), count(number, "secret")]
+            }
+            None => [mount.path.clone(), mount.engine.clone(), count(mount.entries, "item")],
+        });
+    }
+    rows.render()
+}
+
+fn secrets_table(view: &ListView<'_>, context: &Context) -> String {
+    let mut rows = Rows::new(&["PATH", "STATE", "UPDATED", "VERSIONS"]);
+    for SecretView { path, secret, .. } in &view.secrets {
+        let updated = secret
+            .updated_ms
+            .map(|at| when::local(LogTime::from_millis(at), context.now.time_zone()));
+        let versions = Some(secret.versions_text()).filter(|text| !text.is_empty());
+        let state = secret.version(None).map_or("empty", |version| version.state.as_str());
+        rows.push([
+            *path,
+            state,
+            updated.as_deref().unwrap_or("-"),
+            versions.as_deref().unwrap_or("-"),
+        ]);
+    }
+    rows.render()
+}

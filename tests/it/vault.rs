@@ -1,0 +1,291 @@
+//! Vault as a source, with real servers: what a point has, what it says of itself, and the findings.
+
+use std::path::Path;
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::cli::Done;
+use tests::vault::{Plan, SAMPLE_POLICY, VERSIONS, Vault};
+use tests::{Agent, Cli, Shared};
+
+/// What takes and restores snapshots, as `docs/vault.md` has it.
+pub(crate) fn policy() -> String {
+    let page =
+        std::fs::read_to_string(tests::binary::workspace().join("docs/vault.md")).expect("a page");
+    page.split("```hcl\n")
+        .nth(1)
+        .and_then(|rest| rest.split("```").next())
+        .expect("a policy")
+        .to_owned()
+}
+
+pub(crate) fn text(path: &Path) -> &str {
+    path.to_str().expect("test paths are UTF-8")
+}
+
+/// An agent with these sources.
+pub(crate) async fn enrol(tables: &str) -> (Shared, Agent) {
+    let fleet = Shared::fleet().await;
+    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &fleet.scratch("source"), tables).await;
+    (fleet, agent)
+}
+
+/// The table of a Vault, with a token of the page's policy and its keys in a file.
+pub(crate) async fn table(vault: &Vault) -> String {
+    let token = vault.file("token", &format!("{}\n", vault.token("backup", &policy()).await));
+    format!(
+        "[[sources]]\nkind = \"vault\"\naddress = {:?}\ntoken_file = {token:?}\nkeys_file = {:?}\n",
+        vault.addresses(),
+        vault.keys_file()
+    )
+}
+
+/// A verb that opens points, with the agent's key.
+pub(crate) async fn open(agent: &Agent, arguments: &[&str]) -> Done {
+    agent.cli.run(&[arguments, &["--kek", text(&agent.kek())]].concat()).await
+}
+
+/// Restores from one of the agent's points; safety files go beside the agent.
+pub(crate) async fn restore(agent: &Agent, point: u64, arguments: &[&str]) -> Done {
+    let (point, safety) = (format!("{}@{point}", agent.cluster), agent.directory().join("safety"));
+    std::fs::create_dir_all(&safety).expect("a directory can be made");
+    open(
+        agent,
+        &[&["restore", "--point", &point, "--safety-dir", text(&safety)], arguments].concat(),
+    )
+    .await
+}
+
+/// `backup show` of a point.
+pub(crate) async fn show(agent: &Agent, point: u64) -> Value {
+    open(agent, &["backup", "show", &format!("{}@{point}", agent.cluster)]).await.success().json()
+}
+
+/// What a point says of one of its items; null where it has none there.
+pub(crate) fn item(shown: &Value, path: &str) -> Value {
+    shown["contents"]
+        .as_array()
+        .expect("contents")
+        .iter()
+        .find(|item| item["path"] == path)
+        .cloned()
+        .unwrap_or_default()
+}
+
+/// Backs up; the point's number, with state and reason of its last source's proof.
+pub(crate) async fn back_up(agent: &Agent) -> (u64, String) {
+    let point = agent.backup().await;
+    let shown = agent.cli.json(&["backup", "show", &format!("{}@{point}", agent.cluster)]).await;
+    let proof =
+        shown["proofs"].as_array().and_then(|all| all.last()).unwrap_or_else(|| panic!("{shown}"));
+    let words = ["state", "reason"].map(|key| proof[key].as_str().unwrap_or_default()).join(" ");
+    (point, words.trim().to_owned())
+}
+
+/// Backs up, and the point is proved.
+pub(crate) async fn proved(agent: &Agent) -> u64 {
+    let (point, proof) = back_up(agent).await;
+    assert_eq!(proof, "proved", "{}", agent.log().tail());
+    point
+}
+
+/// A backup that makes no point, once the agent is there for it.
+pub(crate) async fn refused(agent: &Agent) -> Done {
+    let is_busy = |done: &Done| done.exit != 0 && done.error().0 == "BUSY";
+    tests::until("the agent tries a backup", async || {
+        Some(agent.try_backup().await).filter(|done| !is_busy(done))
+    })
+    .await
+}
+
+/// Waits until these are the findings of its sources.
+pub(crate) async fn assert_findings(agent: &Agent, expected: &[&str]) {
+    let mut expected: Vec<String> = expected.iter().map(|kind| format!("source-{kind}")).collect();
+    expected.sort();
+    let (began, patience) = (std::time::Instant::now(), std::time::Duration::from_secs(30));
+    tests::wait::until_so("the findings are told", async || {
+        let all = agent.findings().await;
+        let kinds =
+            all.as_array().expect("a list").iter().filter_map(|finding| finding["kind"].as_str());
+        let mut kinds: Vec<&str> = kinds.filter(|kind| kind.starts_with("source-")).collect();
+        kinds.sort_unstable();
+        assert!(kinds == expected || began.elapsed() < patience, "{kinds:?}, and not {expected:?}");
+        kinds == expected
+    })
+    .await;
+}
+
+/// How a restore's report says that something ended.
+pub(crate) fn outcome<'r>(report: &'r Value, path: &str) -> &'r str {
+    let found = report["report"]["objects"]
+        .as_array()
+        .and_then(|all| all.iter().find(|item| item["path"] == path));
+    found
+        .and_then(|item| item["outcome"].as_str())
+        .unwrap_or_else(|| panic!("no {path} in {report}"))
+}
+
+#[tokio::test]
+async fn vault_points_of_each_version_are_proved_speak_of_secrets_and_go_back_by_the_vendors_tool()
+{
+    for version in VERSIONS {
+        let has_tls = version == VERSIONS[1];
+        let plan = Plan { version: Some(version), has_tls, ..Plan::default() };
+        let Some(vault) = Vault::start("vault_points_of_each_version_*", plan).await else {
+            return;
+        };
+        let tls = format!("ca = {:?}\nserver_name = \"vault.test\"\n", vault.path("ca.pem"));
+        let (fleet, agent) = enrol(&(table(&vault).await + if has_tls { &tls } else { "" })).await;
+        vault.put("secret/shop/db", json!({"password": "hunter-1"})).await;
+        vault.put("legacy/mail", json!({"password": "hunter-a"})).await;
+        let first = proved(&agent).await;
+        vault.put("secret/shop/db", json!({"password": "hunter-2"})).await;
+        vault.put("legacy/mail", json!({"password": "hunter-b"})).await;
+        let second = proved(&agent).await;
+        assert_findings(&agent, &[]).await;
+
+        let shown = show(&agent, second).await;
+        assert_eq!(item(&shown, "secret/shop/db")["about"], "secret, versions 1-2");
+        assert_eq!(item(&shown, "secret/")["about"], "mount of kv version 2");
+        assert_eq!(item(&shown, "keys.json")["secret"], true);
+        let [old, new] = [first, second].map(|point| format!("{}@{point}", agent.cluster));
+        let diff = open(&agent, &["backup", "diff", &old, &new]).await.success().json();
+        let changed = diff["changed"]
+            .as_array()
+            .expect("changes")
+            .iter()
+            .map(|change| &change["new"]["path"]);
+        assert_eq!(
+            changed.collect::<Vec<_>>(),
+            ["legacy/mail", "secret/shop/db", "vault.snap"],
+            "{version}"
+        );
+        let history =
+            open(&agent, &["backup", "history", "secret/shop/db", "--cluster", &agent.cluster])
+                .await;
+        assert!(
+            history
+                .success()
+                .stdout
+                .contains("--include secret/shop/db --to-vault --on-conflict overwrite")
+        );
+        let told = agent.log().text() + &shown.to_string();
+        assert!(
+            !told.contains("hunter")
+                && !told.contains(&vault.keys[0])
+                && !agent.log().text().contains("shop/db")
+        );
+
+        let out = fleet.scratch("out");
+        restore(&agent, first, &["--to", text(&out)]).await.success();
+        let [file, keys] = ["vault.snap", "keys.json"].map(|name| out.join(name));
+        let got = Cli::alone()
+            .json(&["vault", "get", text(&file), "legacy/mail", "--keys", text(&keys)])
+            .await;
+        assert_eq!(got["password"], "hunter-a");
+        let mut command =
+            vault.command(&["operator", "raft", "snapshot", "restore", text(&file)]).await;
+        command.envs(has_tls.then(|| ("VAULT_CACERT", vault.path("ca.pem"))));
+        Cli::finish(command).await.success();
+        tests::wait::until_so("it is as before", async || {
+            vault.get("legacy/mail").await["password"] == "hunter-a"
+        })
+        .await;
+        // And by ours, to where the point says.
+        restore(&agent, second, &["--to-vault", "--on-conflict", "overwrite"]).await.success();
+        assert_eq!(vault.get("secret/shop/db").await["password"], "hunter-2");
+    }
+}
+
+#[tokio::test]
+async fn vault_troubles_are_findings_that_end_with_their_cause() {
+    let Some(mut vault) = Vault::start("vault_troubles_*", Plan::default()).await else { return };
+    let (_fleet, agent) = enrol(&(table(&vault).await + "wait_seconds = 1\n")).await;
+    let good = std::fs::read_to_string(vault.path("token")).expect("a token");
+    vault.file("token", &vault.token("sample", SAMPLE_POLICY).await);
+    proved(&agent).await;
+    assert_findings(&agent, &["vault-cannot-restore"]).await;
+    vault.file("token", &vault.token("none", "path \"x\" { capabilities = [\"read\"] }").await);
+    refused(&agent).await.assert_refused(
+        "a token without the right",
+        Code::PermissionDenied,
+        &["403"],
+    );
+    assert_findings(&agent, &["out-of-reach", "token-refused"]).await;
+    vault.file("token", &good);
+
+    std::fs::remove_file(vault.path("init.json")).expect("it was there");
+    let (point, proof) = back_up(&agent).await;
+    assert_eq!(proof, "unproved unseal keys out of reach: whole, not opened");
+    assert_findings(&agent, &["vault-keys-out-of-reach"]).await;
+    // Those of the point before are of the same generation.
+    assert_eq!(item(&show(&agent, point).await, "keys.json")["secret"], true);
+
+    vault.keys_file();
+    vault.rekey().await;
+    let (point, proof) = back_up(&agent).await;
+    assert_eq!(proof, "failed the unseal keys do not open the snapshot");
+    assert_findings(&agent, &["vault-keys-wrong"]).await;
+    let shown = show(&agent, point).await;
+    assert!(item(&shown, "keys.json").is_null() && !item(&shown, "vault.snap").is_null());
+    // Who has the keys gets everything out of it.
+    vault.call("DELETE", "secret/metadata/first", Value::Null).await;
+    let one = ["--to-vault", "--include", "secret/first"];
+    restore(&agent, point, &one).await.assert_refused(
+        "no keys",
+        Code::KeyMissing,
+        &["--vault-keys"],
+    );
+    restore(&agent, point, &[&one[..], &["--vault-keys", text(&vault.keys_file())]].concat())
+        .await
+        .success();
+
+    vault.call("POST", "sys/seal", Value::Null).await;
+    let config = agent.config();
+    let told =
+        Cli::finish(agent.cli.command_for_people(&["backup", "now", "--config", text(&config)]))
+            .await
+            .stderr;
+    assert!(told.contains("the agent waits") && told.matches("is sealed").count() == 2, "{told}");
+    assert_findings(&agent, &["not-ready", "out-of-reach"]).await;
+    assert!(agent.log().text().contains("is waited for"));
+    vault.unseal(0).await;
+    vault.leader().await;
+    proved(&agent).await;
+    assert_findings(&agent, &[]).await;
+}
+
+#[tokio::test]
+async fn vault_with_auto_unseal_is_kept_unproved_comes_back_and_is_refused_when_its_seal_fails() {
+    let test = "vault_with_auto_unseal_*";
+    let Some(service) = Vault::start(test, Plan::default()).await else { return };
+    service.call("POST", "sys/mounts/transit", json!({"type": "transit"})).await;
+    service.call("POST", "transit/keys/seal", json!({})).await;
+    let token = service.token("seal", "path \"transit/*\" { capabilities = [\"update\"] }").await;
+    let more = format!(
+        "seal \"transit\" {{\naddress = {:?}\ntoken = {token:?}\nkey_name = \"seal\"\nmount_path = \"transit/\"\n}}",
+        service.address(0)
+    );
+    let plan = Plan { more, ..Plan::default() };
+    let vault = Vault::start(test, plan.clone()).await.expect("it started once");
+    let (_fleet, agent) = enrol(&table(&vault).await).await;
+    let (point, proof) = back_up(&agent).await;
+    assert!(proof.starts_with("unproved auto-unseal"), "{proof}");
+    assert_findings(&agent, &["vault-seal-unreadable"]).await;
+    assert!(item(&show(&agent, point).await, "")["about"].to_string().contains("transit seal"));
+
+    let other =
+        restore(&agent, point, &["--to-vault", "--vault-address", &service.address(0)]).await;
+    other.assert_refused("a Vault with unseal keys", Code::WrongKey, &["shamir seal"]);
+    let mut fresh = Vault::empty(test, plan).await.expect("it started once");
+    let done = restore(&agent, point, &["--to-vault", "--vault-address", &fresh.address(0)]).await;
+    // All of it is back, of a point that says of itself that it is not proved.
+    done.assert_refused("the whole state", Code::Partial, &["the restore is done"]);
+    assert_eq!(outcome(&done.json(), "vault.snap"), "created");
+    fresh.root.clone_from(&vault.root);
+    assert_eq!(fresh.get("secret/first").await["is"], "there");
+
+    service.call("POST", "auth/token/revoke", json!({"token": token})).await;
+    refused(&agent).await.assert_refused("200 and a cut body", Code::Unavailable, &["cut short"]);
+    assert_findings(&agent, &["out-of-reach", "snapshot-spoilt"]).await;
+}

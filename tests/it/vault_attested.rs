@@ -1,0 +1,272 @@
+//! No snapshot of Vault counts that is not whole, not of the leader, or not opened by the keys beside it; whatever
+//! happens while it is on its way.
+
+use std::io::{Read, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::{Either, join, select};
+use proto_types::Code;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tests::vault::stub::{Stub, Writer, these};
+use tests::vault::{Plan, Vault, made};
+use tests::{Agent, Cli, Shared, web};
+
+use crate::vault::{assert_findings, enrol, item, proved, refused, restore, show, table, text};
+
+fn number(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
+}
+
+/// Writes by whichever node takes it, and notes what was acknowledged.
+async fn write_on(addresses: Vec<String>, root: String, acknowledged: &Mutex<Vec<String>>) {
+    let client = web::client(None);
+    for number in 0_usize.. {
+        let url = format!("{}/v1/legacy/load/{number}", addresses[number % addresses.len()]);
+        let request = client.post(url).header("x-vault-token", &root).body(r#"{"is":"load"}"#);
+        if web::ask(request, 1).await.is_some_and(|(status, _)| status == 204) {
+            acknowledged.lock().expect("whole").push(format!("legacy/load/{number}"));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// `STRONGROOM_VAULT_ROUNDS` says how many.
+#[tokio::test]
+async fn vault_no_point_lacks_a_write_whatever_befalls_the_leader_in_mid_snapshot() {
+    let plan = Plan { nodes: 3, ..Plan::default() };
+    let Some(mut vault) = Vault::start("vault_no_point_lacks_*", plan).await else { return };
+    // More than sockets hold.
+    for number in 0..16 {
+        vault.put(&format!("legacy/large/{number}"), json!({"text": "x".repeat(700_000)})).await;
+    }
+    vault.all_vote().await;
+    let (_fleet, agent) = enrol(&(table(&vault).await + "stall_seconds = 80\n")).await;
+    let acknowledged = Mutex::new(Vec::new());
+    let writing = Box::pin(write_on(vault.addresses(), vault.root.clone(), &acknowledged));
+    let (rounds, mut again) = (number("STRONGROOM_VAULT_ROUNDS", 10), [0; 3]);
+    let all = Box::pin(async {
+        for round in 0..rounds {
+            let (canary, fault) =
+                (format!("secret/canary/{round}"), usize::try_from(round % 3).expect("small"));
+            vault.put(&canary, json!({"round": round})).await;
+            let before = [acknowledged.lock().expect("whole").clone(), vec![canary]].concat();
+            let (flowing, _) = (vault.tap.next(), vault.tap.calls());
+            let (point, leader) = join(proved(&agent), befall(&mut vault, flowing, fault)).await;
+            let shown = show(&agent, point).await;
+            let has: std::collections::HashSet<&str> = shown["contents"]
+                .as_array()
+                .expect("contents")
+                .iter()
+                .filter_map(|item| item["path"].as_str())
+                .collect();
+            let lacking: Vec<&String> =
+                before.iter().filter(|path| !has.contains(path.as_str())).collect();
+            assert!(lacking.is_empty(), "round {round}: point {point} lacks {lacking:?}");
+            again[fault] += u64::from(vault.tap.calls().len() > 1);
+            if fault == 1 {
+                vault.start_node(leader).await;
+            }
+            for node in 0..3 {
+                vault.unseal(node).await;
+            }
+        }
+    });
+    assert!(matches!(select(all, writing).await, Either::Left(_)));
+    let writes = acknowledged.lock().expect("whole").len();
+    tests::skip::say(&format!(
+        "{rounds} rounds under {writes} writes; taken again after pause, kill, step-down: {again:?}"
+    ));
+    assert!(writes > 20 && again[0] > 0 && again[1] == (rounds + 1) / 3, "{writes} {again:?}");
+}
+
+/// Pauses, kills or deposes the leader when the first bytes of its snapshot are through; returns which it was.
+async fn befall(
+    vault: &mut Vault,
+    flowing: tokio::sync::oneshot::Receiver<tests::vault::front::Flowing>,
+    fault: usize,
+) -> usize {
+    let mut flowing = flowing.await.expect("a snapshot is asked for");
+    flowing.step().await;
+    let leader = vault.leader().await;
+    match fault {
+        0 => {
+            vault.signal(leader, Signal::STOP);
+            vault.leader_but(Some(leader)).await;
+            vault.signal(leader, Signal::CONT);
+        }
+        1 => vault.kill(leader),
+        _ => drop(vault.ask(leader, "POST", "sys/step-down", &vault.root, &Value::Null).await),
+    }
+    flowing.pass().await;
+    leader
+}
+
+fn gzip(tar: &[u8]) -> Vec<u8> {
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(tar).expect("into memory");
+    gzip.finish().expect("into memory")
+}
+
+/// The archive cut before each member and before the end of the tar, in a gzip that ends properly; the same with a tar
+/// that ends properly, too; without the last bytes of its gzip; and anywhere.
+fn cut(archive: &[u8], number: usize, random: &mut fastrand::Rng) -> Vec<u8> {
+    let mut tar = Vec::new();
+    flate2::read::GzDecoder::new(archive).read_to_end(&mut tar).expect("gzip");
+    let mut members = tar::Archive::new(&tar[..]);
+    let begins =
+        members.entries().expect("tar").map(|entry| entry.expect("a member").raw_header_position());
+    let begins: Vec<usize> =
+        begins.map(|at| usize::try_from(at).expect("small")).chain([tar.len() - 1024]).collect();
+    match number {
+        0..5 => gzip(&tar[..begins[number]]),
+        5..9 => gzip(&[&tar[..begins[number - 5]], &[0; 1024]].concat()),
+        9 => archive[..archive.len() - 8].to_vec(),
+        _ => archive[..random.usize(..archive.len())].to_vec(),
+    }
+}
+
+#[tokio::test]
+async fn vault_snapshots_that_are_cut_or_stall_are_refused_and_a_rekey_on_the_way_is_followed() {
+    let Some(mut vault) = Vault::start("vault_snapshots_that_are_cut_*", Plan::default()).await
+    else {
+        return;
+    };
+    let (_fleet, agent) = enrol(&(table(&vault).await + "stall_seconds = 4\n")).await;
+    let mut random = fastrand::Rng::with_seed(28);
+    // Each backup tries four times.
+    for first in (0..16).step_by(4) {
+        let waiting = [(); 4].map(|()| vault.tap.next());
+        let cutting = async {
+            for (number, flowing) in (first..).zip(waiting) {
+                let flowing = flowing.await.expect("a snapshot is asked for");
+                let archive = flowing.from.bytes().await.expect("all of it");
+                flowing
+                    .to
+                    .send(Ok(cut(&archive, number, &mut random).into()))
+                    .await
+                    .expect("the agent listens");
+            }
+        };
+        let done = match select(Box::pin(refused(&agent)), Box::pin(cutting)).await {
+            Either::Left((done, _)) => panic!("cuts from {first}: {}{}", done.stdout, done.stderr),
+            Either::Right(((), backup)) => backup.await,
+        };
+        done.assert_refused("cut", Code::Unavailable, &["thrown away"]);
+    }
+    assert_findings(&agent, &["out-of-reach", "snapshot-spoilt"]).await;
+
+    let flowing = vault.tap.next();
+    let stalling = async {
+        let mut flowing = flowing.await.expect("a snapshot is asked for");
+        flowing.step().await;
+        flowing.to.closed().await;
+    };
+    assert_eq!(join(proved(&agent), stalling).await.0, 1);
+    assert!(agent.log().text().contains("it sent nothing more for 4 s"));
+    assert_findings(&agent, &[]).await;
+
+    let (flowing, old) = (vault.tap.next(), item(&show(&agent, 1).await, "")["about"].clone());
+    let rekeying = async {
+        let flowing = flowing.await.expect("a snapshot is asked for");
+        let archive = flowing.from.bytes().await.expect("all of it");
+        vault.rekey().await;
+        vault.keys_file();
+        // Where the rekey took longer than the agent waits, it has asked again.
+        let _ = flowing.to.send(Ok(archive)).await;
+    };
+    let (point, ()) = join(proved(&agent), rekeying).await;
+    assert_ne!(item(&show(&agent, point).await, "")["about"], old);
+    let out = agent.directory().join("out");
+    restore(&agent, point, &["--to", text(&out)]).await.success();
+    let [file, keys] = [out.join("vault.snap"), vault.path("init.json")];
+    assert_eq!(
+        Cli::alone().json(&["vault", "verify", text(&file), "--keys", text(&keys)]).await["proof"],
+        "proved"
+    );
+}
+
+/// An agent of a server that is made up.
+async fn of_stub(snapshot: Writer) -> (Stub, Shared, Agent) {
+    let (stub, fleet) = (Stub::start(snapshot).await, Shared::fleet().await);
+    let files = fleet.scratch("source");
+    std::fs::write(files.join("token"), "any").expect("written");
+    std::fs::write(files.join("keys"), hex::encode(made::UNSEAL_KEY)).expect("written");
+    let table = format!(
+        "[[sources]]\nkind = \"vault\"\naddress = {:?}\ntoken_file = {:?}\nkeys_file = {:?}\nstall_seconds = 60\n",
+        stub.address(),
+        files.join("token"),
+        files.join("keys")
+    );
+    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &files, &table).await;
+    (stub, fleet, agent)
+}
+
+fn mounts() -> Vec<u8> {
+    made::sealed(
+        "core/mounts",
+        json!({"entries": [made::mount("secret/", "m", "root")]}).to_string(),
+    )
+}
+
+#[tokio::test]
+async fn vault_whole_snapshots_do_not_count_of_a_leader_that_was_elected_again_or_lacks_the_canary()
+{
+    let (stub, _fleet, agent) = of_stub(these(made::archive(vec![mounts()]))).await;
+    stub.conduct().is_reelected = true;
+    refused(&agent).await.assert_refused(
+        "another term of office",
+        Code::Unavailable,
+        &["did not lead to its end"],
+    );
+    stub.conduct().is_reelected = false;
+    stub.conduct().takes_canaries = true;
+    refused(&agent).await.assert_refused("a stale state", Code::Unavailable, &["lacks a write"]);
+    stub.conduct().takes_canaries = false;
+    assert_eq!((proved(&agent).await, stub.conduct().asked), (1, 9));
+
+    let damaged = made::clear("logical/m/db", [&[0, 0, 0, 1, 2][..], &[7; 40]].concat());
+    stub.conduct().snapshot = these(made::archive(vec![mounts(), damaged]));
+    assert_eq!(crate::vault::back_up(&agent).await.1, "failed not all of the snapshot opens");
+    assert_findings(&agent, &["vault-damaged"]).await;
+}
+
+/// `STRONGROOM_VAULT_MIB` says how large.
+#[tokio::test]
+async fn vault_memory_does_not_grow_with_the_state_and_a_small_change_costs_little() {
+    const VALUE: usize = 64 << 10;
+    let (mebibytes, edition) = (number("STRONGROOM_VAULT_MIB", 320), Arc::new(AtomicU64::new(0)));
+    let (secrets, changed) = (mebibytes * 16, edition.clone());
+    let (_stub, _fleet, agent) = of_stub(Arc::new(move |to| {
+        let edition = changed.load(Ordering::Relaxed);
+        let secret = |number: u64| {
+            let edition = if number == secrets / 2 { edition } else { 0 };
+            made::sealed(
+                &format!("logical/m/{number:09}"),
+                format!("{{\"e{edition}\":\"{}\"}}", "x".repeat(VALUE)),
+            )
+        };
+        let head = [made::core(), vec![mounts()]].concat();
+        let bytes = head.concat().len() as u64 + secrets * secret(0).len() as u64;
+        made::write(to, bytes, head.into_iter().chain((0..secrets).map(secret)))
+    }))
+    .await;
+    let began = std::time::Instant::now();
+    proved(&agent).await;
+    let seconds = began.elapsed().as_secs_f32();
+    edition.store(1, Ordering::Relaxed);
+    let point = proved(&agent).await;
+    let added = show(&agent, point).await["added_bytes"].as_u64().expect("bytes");
+    let status =
+        std::fs::read_to_string(format!("/proc/{}/status", agent.process_id())).expect("it runs");
+    let peak = status.lines().find_map(|line| {
+        line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok()
+    });
+    let peak = peak.expect("a number") >> 10;
+    tests::skip::say(&format!(
+        "{mebibytes} MiB in {seconds:.0} s: at most {peak} MiB resident; one secret changed adds {added} bytes"
+    ));
+    assert!(peak < 200 && added < 3 << 20, "{peak} MiB, {added} bytes");
+}

@@ -1,0 +1,174 @@
+//! The whole state back into Vault: into the same one, into another, and into a node that has none.
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::Agent;
+use tests::cli::Done;
+use tests::vault::{Plan, SAMPLE_POLICY, VERSIONS, Vault};
+
+use crate::vault::{enrol, open, outcome, proved, restore, table, text};
+
+async fn overwrite(agent: &Agent, point: u64, more: &[&str]) -> Done {
+    restore(agent, point, &[&["--to-vault", "--on-conflict", "overwrite"], more].concat()).await
+}
+
+fn sent(vault: &Vault) -> Vec<String> {
+    vault.tap.calls().into_iter().filter(|call| !call.starts_with("GET")).collect()
+}
+
+#[tokio::test]
+async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_its_keys() {
+    let Some(mut vault) = Vault::start("vault_state_goes_back_*", Plan::default()).await else {
+        return;
+    };
+    let (_fleet, agent) = enrol(&table(&vault).await).await;
+    let point = proved(&agent).await;
+    vault.put("secret/first", json!({"is": "newer"})).await;
+    vault.put("legacy/later", json!({"is": "there"})).await;
+
+    restore(&agent, point, &["--to-vault"]).await.assert_refused(
+        "not told to overwrite",
+        Code::Conflict,
+        &["vault.snap"],
+    );
+    let diff = overwrite(&agent, point, &["--diff"]).await.success().json();
+    assert_eq!(
+        diff["diff"][0]["changes"].as_array().expect("changes")[1..],
+        ["legacy/later: not in the point", "secret/first: differs"]
+    );
+    let weak = vault.file("weak", &vault.token("sample", SAMPLE_POLICY).await);
+    overwrite(&agent, point, &["--vault-token-file", text(&weak)]).await.assert_refused(
+        "the sample policy",
+        Code::PermissionDenied,
+        &["`update`"],
+    );
+    assert_eq!(sent(&vault), [""; 0]);
+
+    // By the token that took it.
+    let report = overwrite(&agent, point, &["--vault-token-file", text(&vault.path("token"))])
+        .await
+        .success()
+        .json();
+    assert_eq!(
+        (outcome(&report, "vault.snap"), &report["report"]["forced"]),
+        ("overwritten", &json!(false))
+    );
+    assert_eq!(sent(&vault), ["POST snapshot"]);
+    // At once: the restore has waited for it.
+    let (status, _) =
+        vault.ask(0, "GET", "legacy/later", &vault.root, &Value::Null).await.expect("it serves");
+    assert_eq!(status, 404);
+    let safety = report["report"]["safety_file"].as_str().expect("a safety file");
+    let directory = agent.directory().join("safety");
+    open(
+        &agent,
+        &[
+            "restore",
+            "--from",
+            safety,
+            "--to-vault",
+            "--on-conflict",
+            "overwrite",
+            "--safety-dir",
+            text(&directory),
+        ],
+    )
+    .await
+    .success();
+    assert_eq!(vault.get("legacy/later").await["is"], "there");
+
+    let older = vault.rekey().await;
+    let _ = sent(&vault);
+    overwrite(&agent, point, &[]).await.assert_refused(
+        "keys that go nowhere",
+        Code::KeyMissing,
+        &["next restart", "--keys-to"],
+    );
+    let taken = overwrite(&agent, point, &["--keys-to", text(&vault.keys_file())]).await;
+    taken.assert_refused("over the newer keys", Code::AlreadyExists, &["init.json"]);
+    let file = vault.path("older.json");
+    assert_eq!(
+        overwrite(&agent, point, &["--keys-to", text(&file)]).await.success().json()["report"]["forced"],
+        true
+    );
+    assert_eq!(sent(&vault), ["POST snapshot-force"]);
+    let written: Value =
+        serde_json::from_slice(&std::fs::read(&file).expect("keys")).expect("JSON");
+    assert_eq!(written["unseal_keys_hex"], json!(older));
+
+    // Sealed, it is opened first, so that what it holds can be kept.
+    vault.kill(0);
+    vault.start_node(0).await;
+    let report = overwrite(&agent, point, &[]).await.success().json();
+    assert!(report["report"]["safety_file"].is_string());
+    assert_eq!(vault.get("secret/first").await["is"], "there");
+}
+
+#[tokio::test]
+async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_one_by_one_command() {
+    let test = "vault_state_goes_into_another_*";
+    let Some(lost) =
+        Vault::start(test, Plan { version: Some(VERSIONS[2]), ..Plan::default() }).await
+    else {
+        return;
+    };
+    let (_fleet, agent) = enrol(&table(&lost).await).await;
+    let (point, root) = (proved(&agent).await, lost.root.clone());
+    drop(lost);
+    overwrite(&agent, point, &[]).await.assert_refused(
+        "nobody is there",
+        Code::Unavailable,
+        &["--vault-address"],
+    );
+
+    for (shares, threshold) in [(1, 1), (5, 3)] {
+        let mut other = Vault::empty(test, Plan::default()).await.expect("it started once");
+        other.initialise(shares, threshold).await;
+        let (address, keys) = (other.address(0), other.keys_file());
+        let there = ["--vault-address", &address, "--vault-keys", text(&keys)];
+        for more in [&[][..], &["--include", "secret/first"]] {
+            let done = overwrite(&agent, point, &[&there[..], more].concat()).await;
+            done.assert_refused("another Vault", Code::WrongCluster, &["--into-other-vault"]);
+        }
+        let meant = [&there[..], &["--into-other-vault"]].concat();
+        if shares == 1 {
+            overwrite(&agent, point, &meant).await.assert_refused(
+                "other counts",
+                Code::Conflict,
+                &["1 of 1"],
+            );
+            overwrite(&agent, point, &[&meant[..], &["--include", "secret/first"]].concat())
+                .await
+                .success();
+        } else {
+            overwrite(&agent, point, &meant).await.success();
+            other.root.clone_from(&root);
+        }
+        assert_eq!(other.get("secret/first").await["is"], "there");
+    }
+
+    let mut fresh = Vault::empty(test, Plan::default()).await.expect("it started once");
+    let there = ["--to-vault", "--vault-address", &fresh.address(0)];
+    restore(&agent, point, &[&there[..], &["--dry-run"]].concat()).await.success();
+    assert_eq!(fresh.standing(0).await.expect("it answers")["initialized"], false);
+    fresh.tap.refuse_restores(true);
+    restore(&agent, point, &there).await.assert_refused(
+        "too slow",
+        Code::Unavailable,
+        &["http_read_timeout"],
+    );
+    // It is initialised by now, and sealed again.
+    fresh.tap.refuse_restores(false);
+    fresh.kill(0);
+    fresh.start_node(0).await;
+    assert_eq!(
+        outcome(&restore(&agent, point, &there).await.success().json(), "vault.snap"),
+        "created"
+    );
+    fresh.root = root;
+    assert_eq!(fresh.get("secret/first").await["is"], "there");
+    let left = std::fs::read_dir(agent.directory().join("safety")).expect("listed").flatten();
+    assert!(
+        left.into_iter().all(|file| file.path().extension().is_some_and(|end| end == "strongroom"))
+    );
+}

@@ -1,0 +1,408 @@
+//! Real servers of Vault on loopback, with Raft. `front` stands before each and can hold or cut its snapshots; `made`
+//! writes states that no server here could, and `stub` serves them.
+
+pub mod front;
+pub mod made;
+pub mod stub;
+
+use std::path::{Path, PathBuf};
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::ports::Port;
+use crate::process::Process;
+use crate::wait::{until, until_so};
+use crate::{peers, web};
+use front::Tap;
+
+/// The newest first.
+pub const VERSIONS: [&str; 3] = ["2.0.1", "1.21.4", "1.19.0"];
+/// As on KubeVault's page: it takes snapshots, and restores none.
+pub const SAMPLE_POLICY: &str = r#"path "sys/storage/raft/snapshot" { capabilities = ["read"] }
+path "sys/storage/raft/snapshot-force" { capabilities = ["read"] }"#;
+
+/// How one is set up.
+#[derive(Clone, Default)]
+pub struct Plan {
+    /// None: the newest.
+    pub version: Option<&'static str>,
+    /// How many; one at least.
+    pub nodes: usize,
+    /// Whether it speaks TLS, with a certificate for `vault.test` and 127.0.0.1.
+    pub has_tls: bool,
+    /// Whether the nodes find each other by themselves.
+    pub retries_join: bool,
+    /// In place of Raft.
+    pub storage: Option<String>,
+    /// More of each node's config.
+    pub more: String,
+}
+
+struct Node {
+    /// Its listener, its cluster's, and its front's.
+    ports: [Port; 3],
+    process: Option<Process>,
+    _front: Option<AbortOnDropHandle<()>>,
+}
+
+/// The nodes of one Vault.
+pub struct Vault {
+    nodes: Vec<Node>,
+    directory: TempDir,
+    program: PathBuf,
+    plan: Plan,
+    client: reqwest::Client,
+    /// Its snapshots on their way.
+    pub tap: Tap,
+    /// In hex.
+    pub keys: Vec<String>,
+    /// The root token.
+    pub root: String,
+}
+
+impl Vault {
+    /// Starts its nodes, and initialises none; `None`, said aloud, where the program cannot be had.
+    ///
+    /// # Panics
+    /// When it does not start.
+    pub async fn empty(test: &str, plan: Plan) -> Option<Self> {
+        let program = peers::server("vault", plan.version.unwrap_or(VERSIONS[0]));
+        let program = program.inspect_err(|why| crate::skip::skip(test, why)).ok()?;
+        let (directory, tap) =
+            (tempfile::tempdir().expect("a directory can be made"), Tap::default());
+        let ca = plan.has_tls.then(|| certify(directory.path()));
+        let mut nodes = Vec::new();
+        for _ in 0..plan.nodes.max(1) {
+            let ports = [(); 3].map(|()| Port::reserve());
+            let front =
+                if plan.has_tls { None } else { Some(tap.serve(&ports[2], &ports[0]).await) };
+            nodes.push(Node { ports, process: None, _front: front });
+        }
+        let (client, keys, root) = (web::client(ca.as_deref()), Vec::new(), String::new());
+        let mut vault = Self { nodes, directory, program, plan, client, tap, keys, root };
+        for node in 0..vault.nodes.len() {
+            vault.start_node(node).await;
+        }
+        Some(vault)
+    }
+
+    /// One that serves, opened by 3 of 5 keys, with `secret/` of version 2 and `legacy/` of version 1.
+    ///
+    /// # Panics
+    /// When it does not come so far.
+    pub async fn start(test: &str, plan: Plan) -> Option<Self> {
+        let mut vault = Self::empty(test, plan).await?;
+        vault.initialise(5, 3).await;
+        vault
+            .call("POST", "sys/mounts/secret", json!({"type": "kv", "options": {"version": "2"}}))
+            .await;
+        vault.call("POST", "sys/mounts/legacy", json!({"type": "kv"})).await;
+        vault.put("secret/first", json!({"is": "there"})).await;
+        Some(vault)
+    }
+
+    /// Makes one Vault of its nodes.
+    ///
+    /// # Panics
+    /// When it does not come so far.
+    pub async fn initialise(&mut self, shares: u8, threshold: u8) {
+        let counts = match self.plan.more.contains("seal ") {
+            true => json!({"recovery_shares": 1, "recovery_threshold": 1}),
+            false => json!({"secret_shares": shares, "secret_threshold": threshold}),
+        };
+        let (status, made) =
+            self.ask(0, "POST", "sys/init", "", &counts).await.expect("it answers");
+        assert_eq!(status, 200, "{made}");
+        self.keys = serde_json::from_value(made["keys"].clone()).unwrap_or_default();
+        made["root_token"].as_str().expect("a root token").clone_into(&mut self.root);
+        self.unseal(0).await;
+        for node in 1..self.nodes.len() {
+            let join = json!({"leader_api_addr": self.address(0)});
+            until_so("the node joins", async || {
+                self.ask(node, "POST", "sys/storage/raft/join", "", &join)
+                    .await
+                    .is_some_and(|(status, _)| status == 200)
+            })
+            .await;
+            self.unseal(node).await;
+        }
+        self.leader().await;
+    }
+
+    /// Waits until a majority is more than the first node.
+    pub async fn all_vote(&self) {
+        let quick = json!({"server_stabilization_time": "1s"});
+        self.call("POST", "sys/storage/raft/autopilot/configuration", quick).await;
+        until_so("all nodes vote", async || {
+            let found = self.call("GET", "sys/storage/raft/configuration", Value::Null).await;
+            let servers =
+                found["data"]["config"]["servers"].as_array().cloned().unwrap_or_default();
+            servers.iter().filter(|server| server["voter"] == true).count() == self.nodes.len()
+        })
+        .await;
+    }
+
+    /// Starts a node on what its storage has.
+    ///
+    /// # Panics
+    /// When it does not start.
+    pub async fn start_node(&mut self, node: usize) {
+        let (home, [own, cluster, _]) =
+            (self.path(&format!("node-{node}")), &self.nodes[node].ports);
+        std::fs::create_dir_all(&home).expect("a directory can be made");
+        let others = (0..self.nodes.len()).filter(|_| self.plan.retries_join);
+        let join =
+            |other| format!("retry_join {{ leader_api_addr = {:?} }}\n", self.address(other));
+        let join: String = others.map(join).collect();
+        let raft = format!(
+            "storage \"raft\" {{\npath = {home:?}\nnode_id = \"n{}\"\nperformance_multiplier = 2\n\
+             autopilot_reconcile_interval = \"1s\"\nautopilot_update_interval = \"1s\"\n{join}}}",
+            own.number()
+        );
+        let tls = match self.plan.has_tls {
+            true => format!(
+                "tls_cert_file = {:?}\ntls_key_file = {:?}",
+                self.path("cert.pem"),
+                self.path("key.pem")
+            ),
+            false => "tls_disable = true".to_owned(),
+        };
+        let config = format!(
+            "disable_mlock = true\napi_addr = {:?}\ncluster_addr = \"https://{cluster}\"\n{}\n{}\n\
+             listener \"tcp\" {{\naddress = \"{}\"\ncluster_address = \"{cluster}\"\n{tls}\n}}\n",
+            self.address(node),
+            self.plan.storage.as_ref().unwrap_or(&raft),
+            self.plan.more,
+            own.address(),
+            cluster = cluster.address(),
+        );
+        let file = self.file(&format!("node-{node}.hcl"), &config);
+        let mut command = peers::tied(&self.program);
+        command.args(["server", "-config"]).arg(file).env("GOMAXPROCS", "2");
+        self.nodes[node].process =
+            Some(Process::start("vault", &mut command, &self.path(&format!("node-{node}.log"))));
+        until("Vault answers", async || self.standing(node).await).await;
+    }
+
+    /// Where others reach a node.
+    #[must_use]
+    pub fn address(&self, node: usize) -> String {
+        match (self.plan.has_tls, &self.nodes[node].ports) {
+            (true, [own, ..]) => format!("https://{}", own.address()),
+            (false, [.., front]) => format!("http://{}", front.address()),
+        }
+    }
+
+    /// Of all nodes.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<String> {
+        (0..self.nodes.len()).map(|node| self.address(node)).collect()
+    }
+
+    /// A file of its directory.
+    #[must_use]
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Writes one.
+    ///
+    /// # Panics
+    /// When it cannot.
+    pub fn file(&self, name: &str, text: &str) -> PathBuf {
+        std::fs::write(self.path(name), text).expect("a file can be made");
+        self.path(name)
+    }
+
+    /// Writes `init.json` with its keys as they are now.
+    pub fn keys_file(&self) -> PathBuf {
+        self.file(
+            "init.json",
+            &json!({"unseal_keys_hex": self.keys, "root_token": self.root}).to_string(),
+        )
+    }
+
+    /// The vendor's own program, as root, at the leader.
+    pub async fn command(&self, arguments: &[&str]) -> std::process::Command {
+        let mut command = std::process::Command::new(&self.program);
+        command
+            .args(arguments)
+            .env("VAULT_ADDR", self.address(self.leader().await))
+            .env("VAULT_TOKEN", &self.root);
+        command
+    }
+
+    /// Asks one node, past its front.
+    pub async fn ask(
+        &self,
+        node: usize,
+        method: &str,
+        path: &str,
+        token: &str,
+        body: &Value,
+    ) -> Option<(u16, Value)> {
+        let own = &self.nodes[node].ports[0];
+        let scheme = if self.plan.has_tls { "https" } else { "http" };
+        let url = format!("{scheme}://{}/v1/{path}", own.address());
+        let request = self.client.request(method.parse().ok()?, url).header("x-vault-token", token);
+        let seconds = if method == "GET" {
+            2
+        } else if path == "sys/init" {
+            80
+        } else {
+            15
+        };
+        web::ask(if body.is_null() { request } else { request.body(body.to_string()) }, seconds)
+            .await
+    }
+
+    /// What `sys/seal-status` says.
+    pub async fn standing(&self, node: usize) -> Option<Value> {
+        self.ask(node, "GET", "sys/seal-status", "", &Value::Null)
+            .await
+            .map(|(_, standing)| standing)
+    }
+
+    /// Gives a node these keys once.
+    pub async fn give(&self, node: usize, keys: &[String]) {
+        for key in keys {
+            self.ask(node, "POST", "sys/unseal", "", &json!({"key": key})).await;
+        }
+    }
+
+    /// Gives a node its keys until it is open.
+    pub async fn unseal(&self, node: usize) {
+        until_so("the node is unsealed", async || {
+            let standing = self.standing(node).await.unwrap_or_default();
+            if standing["sealed"] == true {
+                let threshold = usize::try_from(standing["t"].as_u64().unwrap_or(0)).unwrap_or(0);
+                self.give(node, &self.keys[..threshold.min(self.keys.len())]).await;
+            }
+            standing["sealed"] == false
+        })
+        .await;
+    }
+
+    /// The node that serves as leader, but for one.
+    pub async fn leader_but(&self, not: Option<usize>) -> usize {
+        until("a node leads", async || {
+            for node in (0..self.nodes.len()).filter(|node| Some(*node) != not) {
+                if self
+                    .ask(node, "GET", "sys/health", "", &Value::Null)
+                    .await
+                    .is_some_and(|(status, _)| status == 200)
+                {
+                    return Some(node);
+                }
+            }
+            None
+        })
+        .await
+    }
+
+    /// The node that serves as leader.
+    pub async fn leader(&self) -> usize {
+        self.leader_but(None).await
+    }
+
+    /// Asks the leader as root, until it says yes or that there is no such thing.
+    pub async fn call(&self, method: &str, path: &str, body: Value) -> Value {
+        until(&format!("{method} {path} is done"), async || {
+            let (status, answer) =
+                self.ask(self.leader().await, method, path, &self.root, &body).await?;
+            (status < 300 || status == 404).then_some(answer)
+        })
+        .await
+    }
+
+    /// Writes a secret; all mounts but `legacy/` have versions.
+    pub async fn put(&self, path: &str, data: Value) {
+        match path.split_once('/') {
+            Some((mount, rest)) if mount != "legacy" => {
+                self.call("POST", &format!("{mount}/data/{rest}"), json!({"data": data})).await
+            }
+            _ => self.call("POST", path, data).await,
+        };
+    }
+
+    /// The fields of a secret; null where it gives none.
+    pub async fn get(&self, path: &str) -> Value {
+        match path.split_once('/') {
+            Some((mount, rest)) if mount != "legacy" => {
+                self.call("GET", &format!("{mount}/data/{rest}"), Value::Null).await["data"]["data"]
+                    .take()
+            }
+            _ => self.call("GET", path, Value::Null).await["data"].take(),
+        }
+    }
+
+    /// A new token with this policy and the default one.
+    ///
+    /// # Panics
+    /// When there is none.
+    pub async fn token(&self, name: &str, policy: &str) -> String {
+        self.call("POST", &format!("sys/policies/acl/{name}"), json!({"policy": policy})).await;
+        let made = self
+            .call("POST", "auth/token/create-orphan", json!({"policies": [name], "period": "24h"}))
+            .await;
+        made["auth"]["client_token"].as_str().expect("a token").to_owned()
+    }
+
+    /// Makes new unseal keys, and returns those of before.
+    ///
+    /// # Panics
+    /// When there are none.
+    pub async fn rekey(&mut self) -> Vec<String> {
+        let begun = self
+            .call("POST", "sys/rekey/init", json!({"secret_shares": 5, "secret_threshold": 3}))
+            .await;
+        let mut answer = Value::Null;
+        for key in &self.keys[..3] {
+            answer = self
+                .call("POST", "sys/rekey/update", json!({"key": key, "nonce": begun["nonce"]}))
+                .await;
+        }
+        std::mem::replace(
+            &mut self.keys,
+            serde_json::from_value(answer["keys"].take()).expect("new keys"),
+        )
+    }
+
+    /// Sends a node a signal.
+    pub fn signal(&mut self, node: usize, signal: Signal) {
+        self.nodes[node].process.iter_mut().for_each(|process| process.signal(signal));
+    }
+
+    /// SIGKILL.
+    pub fn kill(&mut self, node: usize) {
+        self.nodes[node].process.take().into_iter().for_each(Process::kill);
+    }
+}
+
+impl Drop for Vault {
+    fn drop(&mut self) {
+        self.directory.disable_cleanup(std::thread::panicking());
+    }
+}
+
+/// Writes a CA and what it certifies: a name, and loopback for the tests' own client. Returns the CA.
+fn certify(directory: &Path) -> String {
+    let mut ca = rcgen::CertificateParams::default();
+    ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    ca.distinguished_name.push(rcgen::DnType::CommonName, "the tests' CA");
+    let ca = rcgen::CertifiedIssuer::self_signed(ca, rcgen::KeyPair::generate().expect("a key"))
+        .expect("a CA");
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let own = rcgen::CertificateParams::new(["vault.test".to_owned(), "127.0.0.1".to_owned()])
+        .expect("names");
+    let own = own.signed_by(&key, &ca).expect("a certificate");
+    for (name, pem) in
+        [("ca.pem", ca.pem()), ("cert.pem", own.pem()), ("key.pem", key.serialize_pem())]
+    {
+        std::fs::write(directory.join(name), pem).expect("a file can be made");
+    }
+    ca.pem()
+}

@@ -1,0 +1,98 @@
+//! A server that says of itself what a test wants, and gives any bytes as Vault's snapshot.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use serde_json::json;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::ports::Port;
+use crate::web::{self, Answer, Parts};
+
+/// Writes a snapshot.
+pub type Writer = Arc<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
+
+/// How it behaves.
+pub struct Conduct {
+    /// What it sends.
+    pub snapshot: Writer,
+    /// Whether it loses its office with each snapshot, and is elected again.
+    pub is_reelected: bool,
+    /// Whether it says yes to a canary, which no snapshot of its has.
+    pub takes_canaries: bool,
+    /// How many snapshots it was asked for.
+    pub asked: u64,
+}
+
+/// It serves until it is dropped.
+pub struct Stub {
+    port: Port,
+    conduct: Arc<Mutex<Conduct>>,
+    _serving: AbortOnDropHandle<()>,
+}
+
+struct Sent(Parts);
+
+impl Write for Sent {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
+        sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// What writes these bytes.
+#[must_use]
+pub fn these(bytes: Vec<u8>) -> Writer {
+    Arc::new(move |to| to.write_all(&bytes))
+}
+
+fn answer(conduct: &mut Conduct, path: &str) -> Answer {
+    let term = if conduct.is_reelected { conduct.asked } else { 0 };
+    let said = match path {
+        "/v1/sys/seal-status" => {
+            json!({"initialized": true, "sealed": false, "storage_type": "raft"})
+        }
+        "/v1/sys/leader" => json!({"is_self": true, "active_time": term.to_string()}),
+        "/v1/sys/storage/raft/snapshot" => {
+            conduct.asked += 1;
+            let ((answer, parts), write) = (web::flowing(200), conduct.snapshot.clone());
+            tokio::task::spawn_blocking(move || {
+                write(&mut BufWriter::with_capacity(256 << 10, Sent(parts)))
+            });
+            return answer;
+        }
+        _ if path.starts_with("/v1/cubbyhole/") && conduct.takes_canaries => json!({}),
+        _ => return web::whole(403, r#"{"errors":["permission denied"]}"#),
+    };
+    web::whole(200, said.to_string())
+}
+
+impl Stub {
+    /// One that leads for good, and whose token has no cubbyhole.
+    pub async fn start(snapshot: Writer) -> Self {
+        let conduct = Conduct { snapshot, is_reelected: false, takes_canaries: false, asked: 0 };
+        let (port, conduct) = (Port::reserve(), Arc::new(Mutex::new(conduct)));
+        let shared = conduct.clone();
+        let serving = web::serve(&port, move |request| {
+            let mut conduct = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            std::future::ready(Some(answer(&mut conduct, request.uri().path())))
+        });
+        Self { _serving: serving.await, port, conduct }
+    }
+
+    /// With its scheme.
+    #[must_use]
+    pub fn address(&self) -> String {
+        format!("http://{}", self.port.address())
+    }
+
+    /// To be looked at, or changed.
+    pub fn conduct(&self) -> MutexGuard<'_, Conduct> {
+        self.conduct.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
