@@ -79,7 +79,10 @@ async fn vault_no_point_lacks_a_write_whatever_befalls_the_leader_in_mid_snapsho
     tests::skip::say(&format!(
         "{rounds} rounds under {writes} writes; taken again after pause, kill, step-down: {again:?}"
     ));
-    assert!(writes > 20 && again[0] > 0 && again[1] == (rounds + 1) / 3, "{writes} {again:?}");
+    assert!(
+        writes > 20 && again[..2] == [rounds.div_ceil(3), (rounds + 1) / 3],
+        "{writes} {again:?}"
+    );
 }
 
 /// Pauses, kills or deposes the leader when the first bytes of its snapshot are through; returns which it was.

@@ -34,6 +34,7 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
         vault.put(path, json!({"key": "hunter-old", "port": 25})).await;
     }
     vault.call("DELETE", "secret/data/shop/gone", Value::Null).await;
+    vault.call("POST", "secret/config", json!({"max_versions": 30})).await;
     let point = proved(&agent).await;
     let into = async |arguments: &[&str]| {
         restore(&agent, point, &[&["--to-vault"], arguments].concat()).await
@@ -152,6 +153,7 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
     vault.call("DELETE", "sys/mounts/secret", Value::Null).await;
     let report = into(&["--include", "secret/**"]).await.success().json();
     assert_eq!(outcome(&report, "secret/"), "created");
+    assert_eq!(vault.call("GET", "secret/config", Value::Null).await["data"]["max_versions"], 30);
     assert_eq!(vault.get("secret/other").await["key"], "hunter-old");
 }
 

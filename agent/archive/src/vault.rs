@@ -16,5 +16,5 @@ pub use changes::{FieldChange, changes, field_changes, is_same};
 pub use keys::{Keys, KeysError, Share};
 pub use mounts::Mount;
 pub use outline::{Outline, Seal};
-pub use secret::{Secret, State, Version};
+pub use secret::{Keeping, Secret, State, Version};
 pub use unseal::OpenError;

@@ -93,3 +93,27 @@ fn shares_pasted_all_at_once_are_not_shown_either() {
     drop(terminal.child.stdin.take());
     assert!(terminal.child.wait().unwrap().success());
 }
+
+#[test]
+fn vault_unseal_keys_typed_on_a_terminal_are_not_shown_and_slips_are_asked_again() {
+    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../agent/archive/tests/fixtures/vault");
+    let init = std::fs::read(format!("{fixtures}/shares-1.21.4.json")).unwrap();
+    let init: serde_json::Value = serde_json::from_slice(&init).unwrap();
+    let keys =
+        [&init["unseal_keys_hex"][2], &init["unseal_keys_b64"][0]].map(|key| key.as_str().unwrap());
+    let get =
+        format!("'{}' vault get vault-1.21.4.snap secret/app/db", env!("CARGO_BIN_EXE_strongroom"));
+    let mut script = Command::new("script");
+    script.args(["-qec", &get, "/dev/null"]).current_dir(fixtures).env_remove("STRONGROOM_OUTPUT");
+    let mut terminal = Terminal::start(&mut script);
+    let mut shown = terminal.shows("unseal key 1 of 2 (not shown): ");
+    assert!(shown.contains("wants 2 of 3 unseal keys"), "{shown}");
+    for (typed, answer) in
+        [(&keys[0][..40], "type it again"), (keys[0], "2 of 2"), (keys[1], "example-3")]
+    {
+        terminal.types(typed);
+        shown += &terminal.shows(answer);
+    }
+    assert!(terminal.child.wait().unwrap().success());
+    assert!(keys.iter().all(|key| !shown.contains(&key[..16])), "{shown}");
+}

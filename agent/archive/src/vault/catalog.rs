@@ -139,6 +139,10 @@ impl Reading {
                 };
                 secrets.insert(format!("{}{name}", mount.path), secret);
             }
+            (_, Some("config")) => {
+                mount.keeping = kv::config(plain)?;
+                mount.mark = mark(&[plain]);
+            }
             (_, Some("salt")) => drop(self.salts.insert(mount.path.clone(), plain.clone())),
             (_, Some(name)) if name.starts_with("metadata/") => {
                 let (path, secret) = kv::metadata(plain, &mount.path, self.taken)?;

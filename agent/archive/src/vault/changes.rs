@@ -82,8 +82,7 @@ pub fn changes(old: &Secret, new: &Secret) -> Vec<String> {
     if old.custom_metadata != new.custom_metadata {
         changes.push("custom metadata".to_owned());
     }
-    let settings = |of: &Secret| (of.max_versions, of.cas_required, of.delete_version_after);
-    if settings(old) != settings(new) {
+    if old.keeping != new.keeping {
         changes.push("settings".to_owned());
     }
     changes

@@ -8,7 +8,7 @@ use prost_types::{Duration, Timestamp};
 use sha2::{Digest, Sha256};
 
 use super::barrier::Plain;
-use super::secret::{Secret, State, Version};
+use super::secret::{Keeping, Secret, State, Version};
 use crate::Flaw;
 
 const UNKNOWN: Flaw = Flaw::Unknown("an entry of a key-value engine has another form");
@@ -49,6 +49,27 @@ struct Stored {
     data: Vec<u8>,
 }
 
+#[derive(Message)]
+struct Config {
+    #[prost(uint32, tag = "1")]
+    max_versions: u32,
+    #[prost(bool, tag = "2")]
+    cas_required: bool,
+    #[prost(message, optional, tag = "3")]
+    delete_version_after: Option<Duration>,
+}
+
+fn keeping(max_versions: u32, cas_required: bool, after: Option<Duration>) -> Keeping {
+    let after = after.and_then(|after| u64::try_from(after.seconds).ok());
+    Keeping { max_versions, cas_required, delete_version_after: after.unwrap_or(0) }
+}
+
+/// What an engine's `config` says.
+pub(super) fn config(plain: &[u8]) -> Result<Keeping, Flaw> {
+    let found = Config::decode(plain).map_err(|_| UNKNOWN)?;
+    Ok(keeping(found.max_versions, found.cas_required, found.delete_version_after))
+}
+
 fn millis(time: Timestamp) -> Option<u64> {
     let (seconds, nanos) = (u64::try_from(time.seconds).ok()?, u64::try_from(time.nanos).ok()?);
     seconds.checked_mul(1000)?.checked_add(nanos / 1_000_000)
@@ -68,16 +89,13 @@ pub(super) fn metadata(plain: &[u8], mount: &str, taken: u64) -> Result<(String,
         },
         data: None,
     };
-    let after = found.delete_version_after.and_then(|after| u64::try_from(after.seconds).ok());
     let secret = Secret {
         mount: mount.to_owned(),
         kv_version: 2,
         current: found.current,
         versions: found.versions.into_iter().map(version).collect(),
         custom_metadata: found.custom,
-        max_versions: found.max_versions,
-        cas_required: found.cas_required,
-        delete_version_after: after.unwrap_or(0),
+        keeping: keeping(found.max_versions, found.cas_required, found.delete_version_after),
         updated_ms: found.updated.and_then(millis),
         mark: crate::Mark::default(),
     };

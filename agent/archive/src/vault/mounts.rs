@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::barrier::{Barrier, Plain};
 use super::outline::{NAMESPACES, SEAL_CONFIG, TABLES};
+use super::secret::Keeping;
 use crate::{Flaw, Mark};
 
 const TABLE_BYTES_MAX: u64 = 256 << 20;
@@ -25,6 +26,13 @@ pub struct Mount {
     pub kv_version: Option<u8>,
     /// What somebody wrote of it.
     pub description: String,
+    /// What its path begins with, if it is in a namespace.
+    pub namespace: String,
+    /// Whether it is kept out of replication.
+    #[serde(rename = "local")]
+    pub is_local: bool,
+    /// How it keeps versions.
+    pub keeping: Keeping,
     /// How many entries of the storage are its; of `sys/` the policies.
     pub entries: u64,
     /// Of those entries.
@@ -64,6 +72,8 @@ struct Entry {
     options: Option<BTreeMap<String, String>>,
     #[serde(default)]
     namespace_id: String,
+    #[serde(default)]
+    local: bool,
 }
 
 #[derive(Deserialize)]
@@ -144,6 +154,9 @@ pub(super) fn read(
             inner: format!("{}/", entry.backend_aware_uuid),
             engine: entry.engine,
             description: entry.description,
+            namespace: above,
+            is_local: entry.local,
+            keeping: Keeping::default(),
             entries: 0,
             mark: Mark::default(),
         }

@@ -44,6 +44,17 @@ pub struct Version {
     pub data: Option<Box<RawValue>>,
 }
 
+/// How versions are kept, of one secret or of all of an engine.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keeping {
+    /// How many; 0: not set.
+    pub max_versions: u32,
+    /// Whether each write has to name the version before it.
+    pub cas_required: bool,
+    /// After how many seconds one is deleted; 0: not set.
+    pub delete_version_after: u64,
+}
+
 /// A secret.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Secret {
@@ -57,12 +68,8 @@ pub struct Secret {
     pub versions: Vec<Version>,
     /// What people noted of it.
     pub custom_metadata: BTreeMap<String, String>,
-    /// How many versions are kept; 0: as its engine says.
-    pub max_versions: u32,
-    /// Whether each write has to name the version before it.
-    pub cas_required: bool,
-    /// After how many seconds a version is deleted; 0: never.
-    pub delete_version_after: u64,
+    /// What is not set here is as its engine says.
+    pub keeping: Keeping,
     /// When it was last changed, in milliseconds since 1970.
     pub updated_ms: Option<u64>,
     /// Of all of it, values included.

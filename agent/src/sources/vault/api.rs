@@ -275,8 +275,10 @@ impl<'a> Canary<'a> {
         self.request(Method::GET).soon().send().await.is_ok_and(|answer| answer.status.is_success())
     }
 
-    /// One that stays goes with its token.
-    pub(super) async fn remove(&self) {
-        let _ = self.request(Method::DELETE).soon().send().await;
+    /// Whether Vault could write that, as far as the token may ask. One that stays goes with its token.
+    pub(super) async fn remove(&self, is_waited_for: bool) -> bool {
+        let request = self.request(Method::DELETE);
+        let answer = if is_waited_for { request } else { request.soon() }.send().await;
+        answer.is_ok_and(|answer| answer.status.is_success() || answer.status.is_client_error())
     }
 }

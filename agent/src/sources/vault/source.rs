@@ -94,7 +94,16 @@ impl<'a> Vault<'a> {
                 if let Some((trouble, words)) = found.binding.obstacle() {
                     return Err(missed(Miss::Never(trouble, words)));
                 }
-                server = found.server().await.map_err(failed)?;
+                server = match found.server().await {
+                    // It only says how Vault is, and Vault can be asked.
+                    Err(failure @ ApiFailure::Forbidden { .. })
+                        if found.binding.backend != "consul" =>
+                    {
+                        tracing::warn!(source = name, %failure, "its VaultServer is not looked at");
+                        None
+                    }
+                    read => read.map_err(failed)?,
+                };
                 let (own, tls) =
                     (found.binding.endpoint.clone(), found.binding.tls_secret.as_deref());
                 endpoint = found.with_tls(own, tls).await.map_err(failed)?;

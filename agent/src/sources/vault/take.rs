@@ -11,7 +11,7 @@ use super::api::{Active, Canary, SNAPSHOT};
 use crate::archives::{Miss, Token, blocking};
 
 /// A snapshot that is whole, of a node that led in one term of office from before its first byte until after its last.
-/// With `writes`, and a token that may, it also has a write that a majority acknowledged just before.
+/// With `writes`, and a token that may, a majority confirms both: by a write before it, which it has, and one after.
 pub(super) async fn attested(
     active: &Active,
     token: &Token,
@@ -26,12 +26,13 @@ pub(super) async fn attested(
     };
     let download =
         server.request(Method::GET, SNAPSHOT, Some(token)).download(directory, stall).await;
-    let still_leads = active.still_leads().await;
-    if let Some(canary) = &canary {
-        canary.remove().await;
-    }
+    // One that was paused says for a moment longer that it leads, and gets no write through.
+    let has_majority = match &canary {
+        Some(canary) => canary.remove(download.is_ok()).await,
+        None => true,
+    };
     let (_, bytes) = download.map_err(Miss::of_download)?;
-    if !still_leads.map_err(Miss::of_download)? {
+    if !has_majority || !active.still_leads().await.map_err(Miss::of_download)? {
         return Err(Miss::Spoilt(format!("{} did not lead to its end", server.address())));
     }
     let mut sought = canary.map(|canary| canary.name);

@@ -129,6 +129,7 @@ fn of_mounts(catalogs: [&Catalog; 2]) -> impl Iterator<Item = Change> {
                 format!("{} -> {}", engine(was), engine(is))
             }
             (Some(was), Some(is)) if was.mark == is.mark || is.is_restless() => return None,
+            (Some(_), Some(is)) if is.kv_version.is_some() => "settings".to_owned(),
             (Some(was), Some(is)) => {
                 format!("what {} holds: {} -> {} items", is.engine, was.entries, is.entries)
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use agent_archive::vault::{Secret, State, field_changes, is_same};
+use agent_archive::vault::{Keeping, Secret, State, field_changes, is_same};
 use serde_json::value::RawValue;
 
 use crate::archives::Line;
@@ -133,8 +133,7 @@ fn replay(secret: &Secret) -> Vec<Write> {
     let state =
         |number| secret.version(Some(number)).map_or(State::Destroyed, |version| version.state);
     let those = |wanted| Some(numbers().filter(|n| state(*n) == wanted).collect::<Vec<_>>());
-    let has_settings =
-        secret.max_versions > 0 || secret.cas_required || secret.delete_version_after > 0;
+    let has_settings = secret.keeping != Keeping::default();
     let mut writes: Vec<Write> = has_settings.then_some(Write::Settings).into_iter().collect();
     writes.extend(numbers().map(|version| Write::Data { version, after: version - 1 }));
     writes.extend(those(State::Deleted).filter(|all| !all.is_empty()).map(Write::Delete));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use agent_archive::vault::{Mount, Secret};
+use agent_archive::vault::{Keeping, Mount, Secret};
 use backon::{ConstantBuilder, Retryable};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -69,6 +69,17 @@ impl Place {
     }
 }
 
+/// The path of its namespace, and its own in there without the last `/`.
+fn within_namespace(mount: &Mount) -> (&str, &str) {
+    let own = mount.path.strip_prefix(&mount.namespace).unwrap_or(&mount.path);
+    (&mount.namespace, own.trim_end_matches('/'))
+}
+
+fn as_in_api(Keeping { max_versions, cas_required, delete_version_after }: Keeping) -> Value {
+    let after = format!("{delete_version_after}s");
+    json!({"max_versions": max_versions, "cas_required": cas_required, "delete_version_after": after})
+}
+
 fn is_upgrading(error: &ServerError) -> bool {
     matches!(error, ServerError::Refused { words, .. } if words.contains("pgrad"))
 }
@@ -84,36 +95,38 @@ impl Kv {
         post.retry(UPGRADE).when(is_upgrading).await
     }
 
-    pub(super) async fn find(&self, mount: &str) -> Result<Found, ServerError> {
+    pub(super) async fn find(&self, mount: &Mount) -> Result<Found, ServerError> {
+        let (whole, (namespace, own)) = (&mount.path, within_namespace(mount));
         // Whoever has any right below a mount may ask this. Of one that is not there it says the same as to others.
-        let answer =
-            self.get(&format!("sys/internal/ui/mounts/{}", mount.trim_end_matches('/'))).await?;
+        let answer = self.get(&format!("{namespace}sys/internal/ui/mounts/{own}")).await?;
         if answer.status.is_client_error() {
-            let all = self.get("sys/mounts").await?.json::<Data<Value>>();
+            let all = self.get(&format!("{namespace}sys/mounts")).await?.json::<Data<Value>>();
             return Ok(match all {
-                Ok(all) if all.data[mount].is_null() => Found::Nothing,
-                Ok(_) => Found::Unfit(format!("the token has no rights in {mount}")),
+                Ok(all) if all.data[format!("{own}/")].is_null() => Found::Nothing,
+                Ok(_) => Found::Unfit(format!("the token has no rights in {whole}")),
                 Err(_) => Found::Unfit(format!(
-                    "{mount} is not mounted, or the token has no rights there"
+                    "{whole} is not mounted, or the token has no rights there"
                 )),
             });
         }
         let Data::<Value> { data } = answer.json()?;
-        let (path, engine) =
-            (data["path"].as_str().unwrap_or(mount), data["type"].as_str().unwrap_or("?"));
-        Ok(match ["kv", "generic"].contains(&engine) && mount.starts_with(path) {
-            true => Found::Engine {
-                path: path.to_owned(),
-                is_versioned: data["options"]["version"] == "2",
-            },
+        let path = data["path"].as_str().map_or(whole.clone(), |path| format!("{namespace}{path}"));
+        let engine = data["type"].as_str().unwrap_or("?");
+        Ok(match ["kv", "generic"].contains(&engine) && whole.starts_with(&path) {
+            true => Found::Engine { path, is_versioned: data["options"]["version"] == "2" },
             false => Found::Unfit(format!("{path} is a mount of {engine} now")),
         })
     }
 
     pub(super) async fn mount(&self, mount: &Mount) -> Result<(), ServerError> {
-        let version = mount.kv_version.unwrap_or(1).to_string();
-        let body = json!({"type": "kv", "description": mount.description, "options": {"version": version}});
-        self.post(&format!("sys/mounts/{}", mount.path.trim_end_matches('/')), &body).await
+        let ((namespace, own), version) = (within_namespace(mount), mount.kv_version.unwrap_or(1));
+        let body = json!({"type": "kv", "description": mount.description, "local": mount.is_local,
+            "options": {"version": version.to_string()}});
+        self.post(&format!("{namespace}sys/mounts/{own}"), &body).await?;
+        match mount.keeping == Keeping::default() {
+            true => Ok(()),
+            false => self.post(&format!("{}config", mount.path), &as_in_api(mount.keeping)).await,
+        }
     }
 
     pub(super) async fn read(&self, place: &Place) -> Result<Live, ServerError> {
@@ -173,12 +186,8 @@ impl Kv {
                 self.post(&place.of("metadata"), &json!({"custom_metadata": custom})).await
             }
             Write::Settings => {
-                let settings = json!({
-                    "custom_metadata": custom,
-                    "max_versions": secret.max_versions,
-                    "cas_required": secret.cas_required,
-                    "delete_version_after": format!("{}s", secret.delete_version_after),
-                });
+                let mut settings = as_in_api(secret.keeping);
+                settings["custom_metadata"] = json!(custom);
                 self.post(&place.of("metadata"), &settings).await
             }
         }

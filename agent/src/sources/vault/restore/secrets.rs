@@ -45,6 +45,8 @@ pub(super) struct Secrets<'p> {
     kv: Kv,
     version: Option<u64>,
     cluster_id: String,
+    /// Whether it is the point's Vault.
+    is_own: bool,
     mounts: Vec<Mount>,
     /// Of mounts: those that are made, and those of which nothing can be chosen. With why one could not be made.
     lines: Vec<(Line, Option<String>)>,
@@ -106,7 +108,7 @@ pub(super) async fn plan<'p>(
     for mount in &chosen.mounts {
         let path = mount.path.as_str();
         if used.contains(path) {
-            found.insert(path.to_owned(), kv.find(path).await?);
+            found.insert(path.to_owned(), kv.find(mount).await?);
         } else if mount.kv_version.is_none() && is_chosen(path.as_bytes()) {
             let reason =
                 format!("what {} holds comes back with the whole state only", mount.engine);
@@ -153,7 +155,7 @@ pub(super) async fn plan<'p>(
         return Err(RestoreError::NothingMatches);
     }
     let (cluster_id, mounts) = (node.standing.cluster_id, chosen.mounts);
-    Ok(Secrets { share, reach, kv, version, cluster_id, mounts, lines, secrets })
+    Ok(Secrets { share, reach, kv, version, cluster_id, is_own, mounts, lines, secrets })
 }
 
 /// The one that was given, or the first at hand that is a root token there.
@@ -276,7 +278,9 @@ impl Part for Secrets<'_> {
                 return Ok(None);
             }
             taken.add_key(FILE, serde_json::to_vec(&kept).unwrap_or_default().into());
-            taken.add_key(KEYS, self.reach.of_point.bytes());
+            if self.is_own {
+                taken.add_key(KEYS, self.reach.of_point.bytes());
+            }
             let directory = self.share.safety_directory();
             archives::keep(self.share.point, &directory, KIND.name, taken, &run.progress).await
         })

@@ -1,0 +1,183 @@
+//! How the nodes stand, what would be done to them, and what is refused before anything is.
+
+use proto_types::{Code, Sha256};
+
+use super::send::knows_root;
+use super::{Start, State};
+use crate::archives::{Line, Share, refusal};
+use crate::restore::{Action, RestoreError};
+use crate::shown;
+use crate::sources::vault::api::Node;
+use crate::sources::vault::key_file::KeyFile;
+use crate::sources::vault::restore::preflight::{self, Seen, Serving};
+use crate::sources::vault::restore::reach::Reach;
+use crate::sources::vault::restore::{Vault, verdict};
+
+pub(in super::super) async fn plan<'p>(
+    vault: &'p Vault,
+    share: Share<'p>,
+) -> Result<State<'p>, RestoreError> {
+    if share.origin.folder.is_some() {
+        let remedy = "stop Vault and restore with --to-consul; or choose secrets with --include";
+        return Err(refusal(
+            Code::InvalidArgument,
+            "this Vault's state is a part of its Consul's",
+            remedy,
+        ));
+    }
+    let reach = Reach::of(vault, &share, true).await?;
+    let nodes = answering(vault, &reach).await?;
+    let snapshot = share.snapshot().await?;
+    snapshot.require_exact(agent_archive::Product::Vault)?;
+    let past = Seen::of(snapshot.vault(None)?, &reach).await?;
+    preflight::require_seal(&nodes, &past.outline)?;
+    let shares = past.opened.as_ref().map_or(&[][..], |opened| &opened.shares);
+    let mut keys = KeyFile::new(
+        &past.outline.seal,
+        shares,
+        &reach.of_point.keys(""),
+        reach.of_point.key_prefix.clone(),
+    );
+    keys.root_token =
+        keys.root_token.take().or(vault.keys.root_token.as_ref().map(|token| token.to_string()));
+
+    let of_address = hex::encode(&Sha256::digest(nodes[0].server.address())[..6]);
+    let first_keys = share.safety_directory().join(format!("vault-first-keys-{of_address}.json"));
+    let begun = std::fs::read(&first_keys)
+        .ok()
+        .and_then(|bytes| serde_json::from_slice::<KeyFile>(&bytes).ok());
+    let open = nodes.iter().find(|node| node.standing.initialized && !node.standing.sealed);
+    let start = match (begun, open) {
+        _ if nodes.iter().all(|node| !node.standing.initialized) => Start::Fresh,
+        (Some(first), None) => Start::Begun(first),
+        (Some(first), Some(node)) if knows_root(node, &first).await? => Start::Begun(first),
+        (None, None) => Start::Sealed,
+        (_, Some(_)) => Start::Serving(Box::new(preflight::look(&reach, &nodes, &past).await?)),
+    };
+    let line = Line::new("vault.snap", "snapshot", Action::Create, "");
+    let mut state = State {
+        vault,
+        share,
+        reach,
+        nodes,
+        past,
+        keys,
+        start,
+        first_keys,
+        line,
+        secret: None,
+        sent_to: None,
+    };
+    state.decide()?;
+    Ok(state)
+}
+
+/// Those that were named have to; of those that the point or the cluster knows, any.
+async fn answering(vault: &Vault, reach: &Reach) -> Result<Vec<Node>, RestoreError> {
+    let (mut nodes, mut silent) = (Vec::new(), None);
+    for endpoint in &reach.nodes.endpoints {
+        // A Service stands for nodes that are not known one by one.
+        if reach.is_service(endpoint) && !nodes.is_empty() {
+            continue;
+        }
+        match reach.nodes.reach(endpoint).await {
+            Ok(node) => nodes.push(node),
+            Err(error) if vault.addresses.is_empty() => silent = Some(error),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    match silent.filter(|_| nodes.is_empty()) {
+        Some(error) => {
+            Err(refusal(error.code(), error, "start its nodes, and name each with --vault-address"))
+        }
+        None => Ok(nodes),
+    }
+}
+
+impl State<'_> {
+    /// Makes the lines, and refuses what would leave a Vault that nobody can open.
+    pub(super) fn decide(&mut self) -> Result<(), RestoreError> {
+        let (outline, policy) = (&self.past.outline, self.share.request.on_conflict);
+        let serving =
+            if let Start::Serving(serving) = &self.start { Some(&**serving) } else { None };
+        let changes_keys = serving.map_or(outline.seal.is_shamir(), |serving| serving.changes_keys);
+        if changes_keys && let Err(error) = outline.fitting(&self.reach.keys) {
+            let words = format!("nothing at hand would unseal the point's state: {error}");
+            return Err(refusal(
+                error.code(),
+                words,
+                "give its unseal keys with --vault-keys, or take a proved point",
+            ));
+        }
+        let place = self.reach.cluster.as_ref().and_then(|cluster| cluster.keys_place());
+        self.secret = place.filter(|_| self.past.opened.is_some()).map(|place| {
+            let (action, reason) = match &self.reach.of_unsealer {
+                None => (Action::Create, "it has no unseal keys"),
+                Some(keys) if outline.fitting(keys).is_ok() => {
+                    (Action::Unchanged, "its unseal keys open the state")
+                }
+                Some(_) => (Line::by_policy(policy), "it has other unseal keys than the state"),
+            };
+            Line { is_companion: true, ..Line::new(&place, "keys", action, reason) }
+        });
+        let is_quiet = serving.is_some_and(|serving| serving.changes_keys && serving.is_same);
+        if is_quiet && self.secret.is_none() && self.vault.keys_to.is_none() {
+            let words = format!(
+                "the point has other unseal keys than this Vault, those of generation {}. It would go on serving, and \
+                 at its next restart open with those alone: nothing was changed",
+                outline.short_generation()
+            );
+            let remedy = "say where they go: into a new file by --keys-to, or to an unsealer by --app-binding";
+            return Err(refusal(Code::KeyMissing, words, remedy));
+        }
+        if let Some(path) = &self.vault.keys_to {
+            let is_other =
+                path.exists() && std::fs::read(path).ok().as_deref() != Some(&self.keys.bytes());
+            if is_other || self.past.opened.is_none() {
+                let what = if is_other {
+                    "is there already"
+                } else {
+                    "would be empty: no unseal keys are at hand"
+                };
+                let words = format!("--keys-to: {} {what}", shown::path(path));
+                return Err(refusal(Code::AlreadyExists, words, "name a new file, or none"));
+            }
+        }
+        let (action, reason) = match (&self.start, serving) {
+            (Start::Fresh, _) => (Action::Create, "no node is initialised"),
+            (Start::Begun(_), _) => {
+                (Action::Create, "an earlier restore initialised it, and did not end")
+            }
+            (_, None) => (
+                Line::by_policy(policy),
+                "it is sealed, and is unsealed first to keep what it holds",
+            ),
+            (_, Some(Serving { is_same: false, .. })) => {
+                (Line::by_policy(policy), "it is another Vault, and loses all it has")
+            }
+            (_, Some(_)) => (Line::by_policy(policy), "all that it holds is replaced"),
+        };
+        let is_held_back = self.secret.as_ref().is_some_and(|secret| secret.action == Action::Skip);
+        self.line = Line::new(
+            "vault.snap",
+            "snapshot",
+            if is_held_back { Action::Skip } else { action },
+            reason,
+        );
+        if self.line.action == Action::Skip {
+            self.secret = None;
+        }
+        self.line.bytes = outline.snapshot().archive.meta.size;
+        let verdict = serving.and_then(|serving| verdict::compare(&self.past, &serving.now));
+        let differing = verdict
+            .map(|of| format!("{} of the secrets and mounts", of.differing.len() + of.moved.len()));
+        let keys = changes_keys
+            .then(|| format!("unseal keys of generation {}", outline.short_generation()));
+        let doubt = preflight::check_size(
+            self.line.bytes,
+            serving.and_then(|serving| serving.read_timeout),
+        )?;
+        self.line.changes = [differing, keys, doubt].into_iter().flatten().collect();
+        Ok(())
+    }
+}

@@ -1,0 +1,137 @@
+//! What changes Vault: it is unsealed or initialised, and given the snapshot.
+
+use std::time::{Duration, Instant};
+
+use http::Method;
+use proto_types::Code;
+
+use super::{SETTLING, Start, State};
+use crate::archives::{Patience, ServerError, Token, refusal};
+use crate::restore::{Action, RestoreError};
+use crate::sources::vault::api::{Canary, FORCE, Node};
+use crate::sources::vault::key_file::KeyFile;
+use crate::sources::vault::restore::nodes::{self, PAUSE};
+use crate::sources::vault::restore::preflight::{self, RAISE};
+use crate::sources::vault::restore::private::Private;
+
+/// For a sealed Vault to open, whose keys may not be at hand.
+const OPENING: Duration = Duration::from_secs(30);
+/// After it has taken in a snapshot Vault rests for five seconds.
+const RESTING: Duration = Duration::from_secs(8);
+
+/// Whether a node knows the root token that came with these keys.
+pub(super) async fn knows_root(node: &Node, keys: &KeyFile) -> Result<bool, ServerError> {
+    let token = Token::new(keys.root_token.clone().unwrap_or_default());
+    match node.server.get("auth/token/lookup-self", Some(&token)).await?.ok() {
+        Err(error) if error.is_forbidden() => Ok(false),
+        known => known.map(|_| true),
+    }
+}
+
+impl State<'_> {
+    /// Opens a sealed Vault with whatever keys are at hand, and plans again.
+    pub(super) async fn unseal(&mut self) -> Result<(), RestoreError> {
+        let mut seal = self.past.outline.seal.clone();
+        seal.threshold = self.nodes.iter().map(|node| node.standing.threshold).max().unwrap_or(1);
+        let given = KeyFile::new(&seal, &self.vault.keys.shares, &self.vault.keys, None);
+        let mut before = self.keys_before().unwrap_or_default();
+        before.unseal_threshold = seal.threshold;
+        nodes::follow(&mut self.nodes, &[&self.keys, &given, &before], OPENING).await.map_err(|error| {
+            let remedy = "give its own unseal keys with --vault-keys; or, if what it holds is lost, empty the storage of \
+                          all its nodes and start them again";
+            refusal(Code::KeyMissing, format!("what it holds cannot be kept: {error}"), remedy)
+        })?;
+        self.start =
+            Start::Serving(Box::new(preflight::look(&self.reach, &self.nodes, &self.past).await?));
+        self.decide()
+    }
+
+    /// Sends the snapshot by the first path that takes it, and waits until the leader has left its old state.
+    pub(super) async fn send(
+        &self,
+        token: &Token,
+        paths: &[&'static str],
+    ) -> Result<&'static str, RestoreError> {
+        let active = Patience::briefly(async |_| self.reach.nodes.active().await).await?;
+        let canary = Canary::write(&active.server, token).await?;
+        let mut sent = Err(ServerError::Config("no path takes it".to_owned()));
+        for path in paths {
+            let request = active.server.request(Method::POST, path, Some(token));
+            sent = request
+                .upload(self.past.outline.snapshot())
+                .await
+                .and_then(|answer| answer.ok())
+                .map(|_| *path);
+            // Its seal does not open the sums.
+            if !matches!(&sent, Err(ServerError::Refused { status, .. }) if status.as_u16() == 400)
+            {
+                break;
+            }
+        }
+        let path = match sent {
+            Ok(path) => path,
+            Err(error) => return Err(self.not_taken(error, canary).await),
+        };
+        let began = Instant::now();
+        while match &canary {
+            Some(canary) => !canary.is_gone().await && began.elapsed() < SETTLING,
+            None => began.elapsed() < RESTING,
+        } {
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(path)
+    }
+
+    /// A Vault that has its old state gets its old keys back.
+    async fn not_taken(&self, error: ServerError, canary: Option<Canary<'_>>) -> RestoreError {
+        let is_refused = matches!(error, ServerError::Refused { .. });
+        let is_as_before = is_refused
+            || match &canary {
+                Some(canary) => canary.stays(RESTING).await,
+                None => false,
+            };
+        if let Some(canary) = canary {
+            canary.remove(false).await;
+        }
+        let mut words = format!("Vault did not take the snapshot: {error}");
+        let is_replaced =
+            self.secret.as_ref().is_some_and(|secret| secret.action == Action::Overwrite);
+        if let (Some(cluster), Some(before), true) =
+            (&self.reach.cluster, self.keys_before(), is_replaced)
+        {
+            let is_back = is_as_before
+                && matches!(self.start, Start::Serving(_))
+                && cluster.put_keys(&before).await.is_ok();
+            words += if is_back {
+                "; the unsealer has its keys back"
+            } else {
+                "; the unsealer has the point's keys"
+            };
+        }
+        let is_slow = !is_refused || words.contains("timeout");
+        refusal(
+            error.code(),
+            words,
+            if is_slow { RAISE } else { "see Vault's log, then give the same command again" },
+        )
+    }
+
+    /// Makes a Vault of the nodes, unless an earlier run did, and gives it the snapshot, unless that one did too.
+    pub(super) async fn found(&mut self) -> Result<(), RestoreError> {
+        let first = match &self.start {
+            Start::Begun(first) => first.clone(),
+            _ => {
+                let file = Private::begin(&self.first_keys)?;
+                let first = nodes::initialise(&self.nodes[0], &self.past.outline.seal).await?;
+                file.finish(&first.bytes())?;
+                first
+            }
+        };
+        nodes::follow(&mut self.nodes, &[&first, &self.keys], SETTLING).await?;
+        if knows_root(&self.nodes[0], &first).await? {
+            let token = Token::new(first.root_token.clone().unwrap_or_default());
+            self.sent_to = Some(self.send(&token, &[FORCE]).await?);
+        }
+        Ok(())
+    }
+}
