@@ -7,8 +7,8 @@ use clap::{Arg, ArgAction, Command};
 use super::*;
 
 /// Values of which each option takes one.
-const VALUES: [&str; 10] =
-    ["1", "a@1", "1d", "a=b", "a:1", "[::1]:1", "name", "1MiB", "viewer", "ab"];
+const VALUES: [&str; 11] =
+    ["1", "a@1", "1d", "a=b", "a:1", "[::1]:1", "name", "1MiB", "viewer", "ab", "a/b"];
 
 /// A verb with its words.
 struct Verb {

@@ -236,19 +236,19 @@ async fn vault_whole_snapshots_do_not_count_of_a_leader_that_was_elected_again_o
     assert_findings(&agent, &["vault-damaged"]).await;
 }
 
-/// `STRONGROOM_VAULT_MIB` says how large.
+/// `STRONGROOM_VAULT_MIB` says how large, and `STRONGROOM_VAULT_SECRETS` in how many secrets.
 #[tokio::test]
 async fn vault_memory_does_not_grow_with_the_state_and_a_small_change_costs_little() {
-    const VALUE: usize = 64 << 10;
     let (mebibytes, edition) = (number("STRONGROOM_VAULT_MIB", 320), Arc::new(AtomicU64::new(0)));
-    let (secrets, changed) = (mebibytes * 16, edition.clone());
+    let (secrets, changed) = (number("STRONGROOM_VAULT_SECRETS", mebibytes * 16), edition.clone());
+    let value = "x".repeat(usize::try_from((mebibytes << 20) / secrets).expect("small"));
     let (_stub, _fleet, agent) = of_stub(Arc::new(move |to| {
         let edition = changed.load(Ordering::Relaxed);
         let secret = |number: u64| {
             let edition = if number == secrets / 2 { edition } else { 0 };
             made::sealed(
                 &format!("logical/m/{number:09}"),
-                format!("{{\"e{edition}\":\"{}\"}}", "x".repeat(VALUE)),
+                format!("{{\"e{edition}\":\"{value}\"}}"),
             )
         };
         let head = [made::core(), vec![mounts()]].concat();
@@ -269,7 +269,7 @@ async fn vault_memory_does_not_grow_with_the_state_and_a_small_change_costs_litt
     });
     let peak = peak.expect("a number") >> 10;
     tests::skip::say(&format!(
-        "{mebibytes} MiB in {seconds:.0} s: at most {peak} MiB resident; one secret changed adds {added} bytes"
+        "{mebibytes} MiB of {secrets} secrets in {seconds:.0} s: at most {peak} MiB resident; one secret changed adds {added} bytes"
     ));
-    assert!(peak < 200 && added < 3 << 20, "{peak} MiB, {added} bytes");
+    assert!(peak < 190 + secrets / 500 && added < 3 << 20, "{peak} MiB, {added} bytes");
 }

@@ -147,8 +147,10 @@ async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_on
         assert_eq!(other.get("secret/first").await["is"], "there");
     }
 
-    let mut fresh = Vault::empty(test, Plan::default()).await.expect("it started once");
-    let there = ["--to-vault", "--vault-address", &fresh.address(0)];
+    // They do not find each other by themselves.
+    let mut fresh =
+        Vault::empty(test, Plan { nodes: 2, ..Plan::default() }).await.expect("it started once");
+    let there = ["--to-vault", "--vault-address", &fresh.addresses().join(",")];
     restore(&agent, point, &[&there[..], &["--dry-run"]].concat()).await.success();
     assert_eq!(fresh.standing(0).await.expect("it answers")["initialized"], false);
     fresh.tap.refuse_restores(true);
@@ -165,6 +167,7 @@ async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_on
         outcome(&restore(&agent, point, &there).await.success().json(), "vault.snap"),
         "created"
     );
+    assert_eq!(fresh.standing(1).await.expect("it answers")["sealed"], false);
     fresh.root = root;
     assert_eq!(fresh.get("secret/first").await["is"], "there");
     let left = std::fs::read_dir(agent.directory().join("safety")).expect("listed").flatten();

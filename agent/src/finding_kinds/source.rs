@@ -8,7 +8,7 @@ proto_types::finding_kinds! {
     TOKEN_REFUSED = "source-token-refused", Critical, ByItself,
         "give it a token with the policy of docs/vault.md or docs/consul.md, then `strongroom backup now --config \
          agent.toml`";
-    /// Four snapshots in a row were thrown away: cut short, damaged, stalled, or of a server that did not lead from
+    /// Four snapshots in a row were thrown away. They were cut short, damaged, stalled, or of a server that did not lead from
     /// their first byte to their last. Vault sends cut ones with status 200 when its seal does not work.
     SNAPSHOT_SPOILT = "source-snapshot-spoilt", Critical, ByItself,
         "the agent's log says what was wrong with each; see the server's log for its seal and for elections, and the \

@@ -15,7 +15,7 @@ use crate::sources::{Kind, Opening, Said, Settings, Source, SourceError, Table};
 pub(crate) const KIND: Kind = Kind {
     name: "consul",
     read,
-    troubles: &[finding_kinds::NO_GOSSIP_KEY],
+    troubles: &[source::NO_GOSSIP_KEY],
     items: Some(ITEMS),
     parts: None,
     identity: None,

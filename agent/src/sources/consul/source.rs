@@ -5,13 +5,19 @@ use std::collections::BTreeMap;
 use agent_archive::{Flaw, Snapshot};
 use serde::Deserialize;
 
-use super::finding_kinds::NO_GOSSIP_KEY;
+use super::finding_kinds::GOSSIP_KEY;
 use super::keys::{KeyFile, path_of, record_of};
 use super::{ConsulConfig, take};
 use crate::archives::{
     Endpoint, KEYS, Miss, Origin, Server, ServerError, TOKEN, Taken, Token, blocking, read_token,
 };
-use crate::sources::Opening;
+use crate::sources::{Details, Opening, Trouble};
+
+pub(super) const NO_GOSSIP_KEY: Trouble = Trouble::of_source(&Details::of_source(
+    &GOSSIP_KEY,
+    "the snapshot is whole, and the gossip keys cannot be read",
+    Some("gossip keys out of reach"),
+));
 
 pub(super) async fn take(
     name: &str,

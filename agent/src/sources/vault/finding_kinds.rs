@@ -23,7 +23,7 @@ proto_types::finding_kinds! {
     SEAL_UNREADABLE = "source-vault-seal-unreadable", Warning, ByItself,
         "see that the key service keeps its key through whatever this cluster does not survive (`strongroom backup show` \
          names it), and restore into a spare Vault now and then";
-    /// The agent cannot read Vault's unseal keys: none are named, the unsealer keeps them in a cloud's key store, or
+    /// The agent cannot read Vault's unseal keys. None are named, the unsealer keeps them in a cloud's key store, or
     /// their Secret is missing or forbidden. The snapshot is whole, and not proved to open.
     KEYS_OUT_OF_REACH = "source-vault-keys-out-of-reach", Warning, ByItself,
         "name a file with them as `keys_file`, or grant what `strongroom agent rbac` prints; the agent's log says what \
