@@ -1,6 +1,8 @@
 //! What a running backup, restore, export or check tells whoever waits for it. Numbers only: no
 //! names or paths, so that any listener may log it.
 
+use std::sync::Weak;
+
 /// What is being done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
@@ -81,6 +83,18 @@ pub trait Progress: Send + Sync + 'static {
 
     /// Nothing moves on until a source is ready; the next event ends that.
     fn waits(&self, _why: &str) {}
+}
+
+/// Tells whoever listens for as long as somebody else holds on to them: work that nobody waits for any more keeps
+/// nobody listening.
+impl Progress for Weak<dyn Progress> {
+    fn on(&self, event: ProgressEvent) {
+        self.upgrade().inspect(|progress| progress.on(event));
+    }
+
+    fn waits(&self, why: &str) {
+        self.upgrade().inspect(|progress| progress.waits(why));
+    }
 }
 
 /// Nobody listens.

@@ -289,3 +289,26 @@ async fn vault_with_auto_unseal_is_kept_unproved_comes_back_and_is_refused_when_
     refused(&agent).await.assert_refused("200 and a cut body", Code::Unavailable, &["cut short"]);
     assert_findings(&agent, &["out-of-reach", "snapshot-spoilt"]).await;
 }
+
+#[tokio::test]
+async fn vault_that_is_waited_for_keeps_no_agent_from_stopping() {
+    let (nobody, fleet) = (tests::ports::Port::reserve(), Shared::fleet().await);
+    let files = fleet.scratch("source");
+    std::fs::write(files.join("token"), "any").expect("written");
+    let table = format!(
+        "[[sources]]\nkind = \"vault\"\naddress = \"http://{}\"\ntoken_file = {:?}\nwait_seconds = 3000\n",
+        nobody.address(),
+        files.join("token")
+    );
+    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &files, &table).await;
+    let stopping = async {
+        tests::wait::until_so("it waits", async || agent.log().text().contains("is waited for"))
+            .await;
+        let id = i32::try_from(agent.process_id()).ok().and_then(rustix::process::Pid::from_raw);
+        rustix::process::kill_process(id.expect("a process"), rustix::process::Signal::TERM)
+            .expect("sent");
+    };
+    assert_ne!(futures::future::join(refused(&agent), stopping).await.0.exit, 0);
+    assert!(tests::until("it has stopped", async || agent.ended()).await.success());
+    assert!(!agent.log().text().contains("panicked"), "{}", agent.log().tail());
+}

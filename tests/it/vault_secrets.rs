@@ -89,6 +89,17 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
 
     let safety = report["report"]["safety_file"].as_str().expect("a safety file");
     let directory = agent.directory().join("safety");
+    let looked = open(
+        &agent,
+        &["restore", "--from", safety, "--to", text(&directory.join("out")), "--diff"],
+    )
+    .await
+    .success();
+    assert!(
+        looked.stdout.contains("secrets.json")
+            && !looked.stdout.contains("hunter")
+            && !looked.stdout.contains(&vault.root)
+    );
     open(
         &agent,
         &[
@@ -180,4 +191,85 @@ async fn vault_secrets_that_somebody_writes_after_the_plan_stay_theirs() {
         done.assert_refused(path, Code::Partial, &["somebody wrote it"]);
         assert_eq!(vault.get(path).await["is"], "newest");
     }
+}
+
+#[tokio::test]
+async fn vault_secrets_keep_their_versions_settings_and_numbers_or_the_restore_says_that_not() {
+    let Some(vault) = Vault::start("vault_secrets_keep_*", Plan::default()).await else { return };
+    let (fleet, agent) = enrol(&table(&vault).await).await;
+    let metadata = async |path: &str| {
+        vault.call("GET", &format!("secret/metadata/{path}"), Value::Null).await["data"].take()
+    };
+    let set = async |path: &str, what: Value| {
+        vault.call("POST", &format!("secret/metadata/{path}"), what).await
+    };
+    for number in 1..=4 {
+        vault
+            .put("secret/app", json!({"price": 1.0, "account": 9_007_199_254_740_993_u64 + number}))
+            .await;
+    }
+    set("app", json!({"delete_version_after": "500h"})).await;
+    vault.put("secret/app", json!({"price": 1.0, "account": 12_345_678_901_234_567_891_u64})).await;
+    set("app", json!({"max_versions": 2})).await;
+    set("bare", json!({"custom_metadata": {"owner": "till"}})).await;
+    for number in 1..=3 {
+        vault.put("secret/app/db", json!({"is": number})).await;
+    }
+    let point = proved(&agent).await;
+    let into = async |arguments: &[&str]| {
+        restore(&agent, point, &[&["--to-vault"], arguments].concat()).await
+    };
+    let all = ["--include", "secret/**"];
+    assert_eq!(into(&all).await.success().json()["changed"], false);
+    set("app", json!({"max_versions": 3})).await;
+    into(&all).await.assert_refused("other settings", Code::Conflict, &["secret/app"]);
+
+    vault.call("POST", "secret/config", json!({"max_versions": 1})).await;
+    for path in ["app", "bare"] {
+        vault.call("DELETE", &format!("secret/metadata/{path}"), Value::Null).await;
+    }
+    vault.put("secret/app/db", json!({"is": "newer"})).await;
+    let history = open(&agent, &["backup", "history", "secret/app", "--cluster", &agent.cluster])
+        .await
+        .success();
+    assert!(
+        history.stdout.contains("--include secret/app --exclude 'secret/app/*' --to-vault"),
+        "{}",
+        history.stdout
+    );
+    into(&["--include", "secret/app", "--exclude", "secret/app/*", "--include", "secret/bare"])
+        .await
+        .success();
+    let app = metadata("app").await;
+    let has_end = ["1", "4", "5"]
+        .map(|number| app["versions"][number]["deletion_time"].as_str().map(|end| !end.is_empty()));
+    assert_eq!(
+        (has_end, &app["max_versions"]),
+        ([Some(false), Some(false), Some(true)], &json!(2))
+    );
+    assert_eq!(metadata("bare").await["custom_metadata"]["owner"], "till");
+    assert_eq!(vault.get("secret/app/db").await["is"], "newer");
+
+    // Who may not make room loses older versions, and hears of it.
+    vault.call("DELETE", "secret/metadata/app/db", Value::Null).await;
+    let policy = "path \"secret/data/*\" { capabilities = [\"create\", \"read\", \"update\"] }";
+    let token = vault.file("narrow", &vault.token("data", policy).await);
+    let by_token = ["--include", "secret/app/db", "--vault-token-file", text(&token)];
+    into(&by_token).await.assert_refused("fewer versions", Code::NotEqual, &["version 1 is not"]);
+    vault.file("narrow", "hvs.ended");
+    into(&by_token).await.assert_refused(
+        "no token",
+        Code::PermissionDenied,
+        &["does not know the token"],
+    );
+
+    let files =
+        restore(&agent, point, &["--to", text(&fleet.scratch("out")), "--include", "secret/app"])
+            .await;
+    files.assert_refused("a secret into a directory", Code::NothingMatches, &["--to-vault"]);
+    into(&["--include", "vault.snap"]).await.assert_refused(
+        "a file into Vault",
+        Code::NothingMatches,
+        &["--to DIR"],
+    );
 }

@@ -9,6 +9,7 @@ use bundle::Identity;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
 use proto_types::{BundleId, LogTime, Sequence};
+use tokio_util::sync::CancellationToken;
 
 use super::BackupError;
 use super::assemble::{self, Survey};
@@ -153,7 +154,9 @@ impl Run<'_> {
         let config = &self.engine.config;
         let (configs, state_dir) = (config.sources.clone(), config.state_dir.clone());
         let followers = self.request.changes_only.then(|| self.engine.followers.clone());
-        let (started, spool, progress) = (self.started, self.spool.clone(), self.progress.clone());
+        let (started, spool) = (self.started, self.spool.clone());
+        let (progress, over) = (Arc::downgrade(&self.progress), CancellationToken::new());
+        let _ends = over.clone().drop_guard();
         let is_partial = self.request.changes_only || self.request.is_sequel;
         let is_known = is_partial && self.engine.reported.is_some();
         let survey = move |config: &SourceConfig| {
@@ -173,7 +176,8 @@ impl Run<'_> {
                     items: previous.map_or(&[][..], |previous| &previous.current.items),
                     follower: followers.as_ref().and_then(|all| all.get(&config.name).cloned()),
                     is_partial,
-                    progress: &*progress,
+                    progress: &progress,
+                    over: &over,
                     started,
                     spool: &spool,
                 },

@@ -13,6 +13,8 @@ use bundle::{Item, ItemKind};
 use proto::env::Env;
 use proto_types::{FindingKind, LogTime, Sha256};
 use serde::de::DeserializeOwned;
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 use toml::Spanned;
 use toml::de::{DeValue, Error, ValueDeserializer};
 
@@ -179,10 +181,24 @@ pub(crate) struct Opening<'a> {
     pub(crate) is_partial: bool,
     /// Who watches the backup.
     pub(crate) progress: &'a dyn Progress,
+    /// Says that nobody waits for it any more, as when the agent stops.
+    pub(crate) over: &'a CancellationToken,
     /// When the backup began.
     pub(crate) started: LogTime,
     /// Where a source may write for as long as it is read.
     pub(crate) spool: &'a Path,
+}
+
+impl Opening<'_> {
+    /// Does what takes long to open a source, for as long as somebody waits for it.
+    pub(crate) fn run<S: Source + 'static>(
+        &self,
+        name: &str,
+        open: impl Future<Output = Result<S, SourceError>>,
+    ) -> Result<Arc<dyn Source>, SourceError> {
+        let opened = Handle::current().block_on(self.over.run_until_cancelled(open));
+        Ok(Arc::new(opened.ok_or_else(|| SourceError::lost(name))??))
+    }
 }
 
 /// One source.

@@ -128,7 +128,13 @@ impl Reading {
         match (mount.kv_version, name.strip_prefix(&mount.inner)) {
             (None, _) => mount.mark = mark(&[&mount.mark, name.as_bytes(), plain]),
             (Some(1), _) => {
-                let only = Version { number: 1, created_ms: None, state: State::There, data: None };
+                let only = Version {
+                    number: 1,
+                    created_ms: None,
+                    state: State::There,
+                    is_expiring: false,
+                    data: None,
+                };
                 let secret = Secret {
                     mount: mount.path.clone(),
                     kv_version: 1,

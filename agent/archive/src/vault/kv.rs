@@ -87,6 +87,7 @@ pub(super) fn metadata(plain: &[u8], mount: &str, taken: u64) -> Result<(String,
             Some(time) if is_past(time) => State::Deleted,
             Some(_) | None => State::There,
         },
+        is_expiring: version.deleted.is_some_and(|time| !is_past(time)),
         data: None,
     };
     let secret = Secret {

@@ -40,6 +40,8 @@ pub struct Version {
     pub created_ms: Option<u64>,
     /// As of when the snapshot was taken.
     pub state: State,
+    /// Whether it was to be deleted at a time after that.
+    pub is_expiring: bool,
     /// The JSON of its fields as Vault has it, once it was asked for.
     pub data: Option<Box<RawValue>>,
 }

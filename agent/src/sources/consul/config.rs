@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::TryFutureExt;
 use serde::Deserialize;
-use tokio::runtime::Handle;
 use toml::de::Error;
 
 use super::{finding_kinds, source};
@@ -80,7 +80,6 @@ impl Settings for ConsulConfig {
     }
 
     fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
-        let taken = Handle::current().block_on(source::take(name, self, opening));
-        Ok(Arc::new(taken.map_err(|miss| miss.of_source(name))?))
+        opening.run(name, source::take(name, self, opening).map_err(|miss| miss.of_source(name)))
     }
 }

@@ -1,5 +1,7 @@
 //! What is asked of Vault whatever for: how a node stands, who leads, and what a token may.
 
+use std::time::Duration;
+
 use agent_archive::Product;
 use http::Method;
 use proto_types::env::{Random, SystemRandom};
@@ -222,6 +224,12 @@ impl Active {
     }
 }
 
+/// A length of time as Vault writes it: seconds, or as `1h30m0s`.
+pub(super) fn length(text: &str) -> Option<Duration> {
+    let with_units = text.parse::<jiff::SignedDuration>().ok().map(|length| length.unsigned_abs());
+    text.parse().map(Duration::from_secs).ok().or(with_units)
+}
+
 /// Whether a token has a capability on each of some paths; `None` where it may not ask.
 pub(super) async fn may<const N: usize>(
     server: &Server,
@@ -270,7 +278,7 @@ impl<'a> Canary<'a> {
     }
 
     /// Whether Vault still has it after so long.
-    pub(super) async fn stays(&self, time: std::time::Duration) -> bool {
+    pub(super) async fn stays(&self, time: Duration) -> bool {
         tokio::time::sleep(time).await;
         self.request(Method::GET).soon().send().await.is_ok_and(|answer| answer.status.is_success())
     }

@@ -127,7 +127,7 @@ impl Settings for VaultConfig {
     }
 
     fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
-        Ok(Arc::new(Handle::current().block_on(source::take(name, self, opening))?))
+        opening.run(name, source::take(name, self, opening))
     }
 
     fn key_secret(&self, opening: &Opening<'_>) -> Option<SecretPlace> {

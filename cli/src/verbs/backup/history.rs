@@ -10,7 +10,7 @@ use agent::history::{self, Change, History, Named, Seen, Stretch, Until, Wanted}
 use agent::point_store::{PointInfo, PointSelector};
 use agent::progress::ProgressEvent;
 use agent::shown::{self, plain};
-use bundle::Item;
+use bundle::{Item, ItemKind};
 use clap::Args;
 use proto::v1::fleet_client::FleetClient;
 use proto::v1::{self, ReadPurpose};
@@ -423,13 +423,14 @@ impl Place<'_> {
             size: state.map(|item| item.size),
             command: state.map(|item| {
                 let is_other = stretch.last > 0 && seen[0].items.contains_key(&item.key);
-                self.command(item, stretch.last, &last.info, is_other)
+                self.command(item, stretch.last, last, is_other)
             }),
         }
     }
 
     /// What brings an item back. `is_other`: the newest point has it in another state.
-    fn command(&self, item: &Item, place: usize, info: &PointInfo, is_other: bool) -> String {
+    fn command(&self, item: &Item, place: usize, seen: &Seen, is_other: bool) -> String {
+        let info = &seen.info;
         let mut words = vec!["strongroom".to_owned(), "restore".to_owned()];
         let mut add = |option: &str, value: String| words.extend([option.to_owned(), value]);
         match self.files.get(place) {
@@ -438,6 +439,13 @@ impl Place<'_> {
         }
         if !item.key.path.is_empty() {
             add("--include", pattern(item, info));
+        }
+        // A secret and a folder may have the same name, and a pattern for one is for both.
+        let folder = [&item.key.path[..], b"/"].concat();
+        if item.kind == ItemKind::Record
+            && seen.items.keys().any(|key| key.path.starts_with(&folder))
+        {
+            add("--exclude", pattern(item, info) + "/*");
         }
         match targets::home_of(item, is_other) {
             Some(options) => {

@@ -24,7 +24,7 @@ const VARIABLES: Variables = Variables {
 pub(super) struct ConsulArgs {
     /// Restore into Consul: the keys that --include chooses, as 'kv/app/**', or without it the whole state
     #[arg(long)]
-    to_consul: bool,
+    pub(super) to_consul: bool,
     /// The address of a server or an agent [default: CONSUL_HTTP_ADDR, else as the point has it]
     #[arg(long, value_name = "URL", requires = "to_consul")]
     consul_address: Option<String>,

@@ -14,7 +14,7 @@ use agent::shown::{self, plain};
 use bundle::Item;
 use proto_types::{Code, LogTime};
 
-use super::Way;
+use super::{Way, targets};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::Screen;
@@ -83,6 +83,12 @@ pub(super) async fn explained(error: CliError, way: &Way<'_>, opened: &OpenedPoi
         let words = format!("{}; it has {path}, and --exclude {by} leaves it out", error.message());
         return CliError::new(error.code(), words)
             .with_remedy("do without that option, or write it so that it matches less");
+    }
+    let items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
+    if let Some(words) =
+        items.filter(|item| is_asked_for(item)).find_map(|item| targets::elsewhere(arguments, item))
+    {
+        return error.with_remedy(plain(&words));
     }
     let wanted =
         move |item: &Item| is_asked_for(item) && !is_left_out(item, &exclude, is_of_several);

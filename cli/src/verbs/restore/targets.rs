@@ -6,7 +6,7 @@ use agent::archives::is_record_of;
 use agent::restore::Target;
 use agent::sources::directory::restore::Directory;
 use agent_archive::Product;
-use bundle::Item;
+use bundle::{Item, ItemKind};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
@@ -55,6 +55,32 @@ pub(crate) fn home_of(item: &Item, is_other: bool) -> Option<&'static [&'static 
         _ => return None,
     };
     Some(if is_other { options } else { &options[..1] })
+}
+
+/// What to do for an item that was asked for and that none of the named targets takes, where a snapshot has to do with
+/// that.
+pub(super) fn elsewhere(arguments: &RestoreArgs, item: &Item) -> Option<String> {
+    let path = String::from_utf8_lossy(&item.key.path);
+    let servers =
+        [(Product::Vault, arguments.vault.to_vault), (Product::Consul, arguments.consul.to_consul)];
+    match servers.into_iter().find(|(product, _)| is_record_of(item, *product)) {
+        Some((_, true)) => None,
+        Some((product, false)) => {
+            let verb = product.name().to_lowercase();
+            Some(format!(
+                "{path} is within a snapshot: --to-{verb} brings it back; or restore {verb}.snap with --to, and \
+                 `strongroom {verb} get` reads it"
+            ))
+        }
+        None => (item.kind == ItemKind::File
+            && arguments.to.is_none()
+            && servers.iter().any(|(_, is_named)| *is_named))
+        .then(|| {
+            format!(
+                "{path} is a file: --to DIR writes it; a whole state comes back without --include"
+            )
+        }),
+    }
 }
 
 /// Whether a target is another one than points of this cluster are made of.

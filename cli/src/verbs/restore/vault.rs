@@ -27,7 +27,7 @@ const VARIABLES: Variables = Variables {
 pub(super) struct VaultArgs {
     /// Restore into Vault: the secrets that --include chooses, or without it the whole state
     #[arg(long)]
-    to_vault: bool,
+    pub(super) to_vault: bool,
     /// Its address; for the whole state that of each node, with commas or several times [default: VAULT_ADDR, else as
     /// the point has it]
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_vault")]

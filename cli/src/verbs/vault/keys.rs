@@ -116,9 +116,19 @@ fn ask(path: &Path, outline: &Outline) -> Result<Keys> {
             Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(failed(error)),
             Ok(_) | Err(_) => break,
         };
-        if let Err(error) = keys.add_share(format!("key {number} as typed"), &typed) {
-            (before, slips) = (format!("{error}; type it again\n"), slips + 1);
-        }
+        let slip = match keys.add_share(format!("key {number} as typed"), &typed) {
+            Err(error) => format!("{error}; type it again\n"),
+            Ok(())
+                if keys.shares[..number - 1]
+                    .iter()
+                    .any(|of| of.hex() == keys.shares[number - 1].hex()) =>
+            {
+                keys.shares.pop();
+                "that one was typed already; type another\n".to_owned()
+            }
+            Ok(()) => continue,
+        };
+        (before, slips) = (slip, slips + 1);
     }
     Ok(keys)
 }

@@ -71,7 +71,7 @@ pub(super) async fn plan(share: Share<'_>, consul: Reached) -> Result<State<'_>,
         before => before?,
     };
     let action = Line::by_policy(share.request.on_conflict);
-    let mut line = Line::new("consul.snap", "snapshot", action, "all that it holds is replaced");
+    let mut line = Line::new("consul.snap", "snapshot", action, "it has a state of its own");
     line.bytes = past.snapshot.archive.meta.size;
     line.changes.push(format!("{} of the keys", past.differing(&before).len()));
     if before.token != past.token {

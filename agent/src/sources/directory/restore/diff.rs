@@ -91,6 +91,10 @@ pub(super) async fn diff(
 /// Which items' new content is fetched to be shown: places in the manifest.
 fn show_as_text(differing: &[PlannedItem], items: &[Item]) -> Vec<usize> {
     let mut total = 0;
+    // Beside a snapshot there is nothing but keys, which a safety file has outside of its key bundle.
+    let roots =
+        items.iter().filter(|item| item.kind == ItemKind::Record && item.key.path.is_empty());
+    let of_snapshots: Vec<&String> = roots.map(|root| &root.key.source).collect();
     differing
         .iter()
         .filter(|planned| matches!(planned.reason, Reason::Absent | Reason::ContentDiffers))
@@ -100,7 +104,8 @@ fn show_as_text(differing: &[PlannedItem], items: &[Item]) -> Vec<usize> {
             let fits = item.kind.is_bytes()
                 && item.size <= TEXT_BYTES_MAX
                 && total + item.size <= TEXTS_BYTES_MAX
-                && !is_secret(item);
+                && !is_secret(item)
+                && !of_snapshots.contains(&&item.key.source);
             total += if fits { item.size } else { 0 };
             fits
         })

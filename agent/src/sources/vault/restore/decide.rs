@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use agent_archive::vault::{Keeping, Secret, State, field_changes, is_same};
+use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::archives::Line;
@@ -19,14 +20,51 @@ pub(super) struct Live {
     /// None where it is not there, or its newest version is deleted.
     pub(super) data: Option<Box<RawValue>>,
     pub(super) custom_metadata: BTreeMap<String, String>,
+    /// None where it has no metadata, or the token may not read that.
+    pub(super) keeping: Option<Keeping>,
+    /// Whether its engine answers each number as the nearest float, whatever it has stored.
+    pub(super) is_rounded: bool,
+}
+
+/// The same with each number as its nearest float.
+fn rounded(data: &RawValue) -> Option<Box<RawValue>> {
+    fn round(value: &mut Value) {
+        match value {
+            Value::Number(number) => *value = number.as_f64().into(),
+            Value::Array(all) => all.iter_mut().for_each(round),
+            Value::Object(all) => all.values_mut().for_each(round),
+            Value::Null | Value::Bool(_) | Value::String(_) => {}
+        }
+    }
+    let mut value: Value = serde_json::from_str(data.get()).ok()?;
+    round(&mut value);
+    serde_json::value::to_raw_value(&value).ok()
 }
 
 impl Live {
+    /// Its own fields and those of `data`, as its engine would answer both.
+    fn beside(&self, data: Option<&RawValue>) -> [Option<Box<RawValue>>; 2] {
+        let answered = |data: &RawValue| {
+            self.is_rounded.then(|| rounded(data)).flatten().unwrap_or_else(|| data.to_owned())
+        };
+        [self.data.as_deref(), data].map(|data| data.map(answered))
+    }
+
     pub(super) fn has(&self, data: Option<&RawValue>) -> bool {
-        match (self.data.as_deref(), data) {
-            (Some(one), Some(other)) => is_same(one, other),
-            (one, other) => one.is_none() && other.is_none(),
+        match self.beside(data) {
+            [Some(one), Some(other)] => is_same(&one, &other),
+            [one, other] => one.is_none() && other.is_none(),
         }
+    }
+
+    /// What of its metadata is otherwise than a secret's, as far as it is known.
+    pub(super) fn other_metadata(&self, secret: &Secret) -> Vec<String> {
+        let is_kept_otherwise = self.keeping.is_some_and(|keeping| keeping != secret.keeping);
+        let parts = [
+            ("custom metadata", self.custom_metadata != secret.custom_metadata),
+            ("settings", is_kept_otherwise),
+        ];
+        parts.into_iter().filter(|(_, differs)| *differs).map(|(part, _)| part.to_owned()).collect()
     }
 }
 
@@ -40,16 +78,19 @@ pub(super) enum Write {
     },
     Delete(Vec<u64>),
     Destroy(Vec<u64>),
-    CustomMetadata,
-    /// That, and how the secret keeps its versions.
-    Settings,
+    /// How versions are kept while they are written, where the token may say so.
+    Meanwhile(Keeping),
+    /// The custom metadata, and how the secret keeps its versions.
+    Metadata,
 }
 
 pub(super) struct Decision {
     pub(super) line: Line,
     pub(super) writes: Vec<Write>,
-    /// Whether the custom metadata is to be as the point has it.
+    /// Whether the metadata is to be as the point has it.
     pub(super) has_metadata: bool,
+    /// Of versions that are written again, the first with a value: an engine that keeps fewer loses that one first.
+    pub(super) oldest: Option<u64>,
 }
 
 /// `version`: the one that was asked for. `is_versioned`: whether the engine that it goes to keeps versions.
@@ -65,6 +106,7 @@ pub(super) fn decide(
         line: Line::new(path, "secret", action, reason),
         writes: Vec::new(),
         has_metadata,
+        oldest: None,
     };
     let left_out = |reason: &str| {
         let mut decision = only(Action::Skip, reason);
@@ -87,6 +129,12 @@ pub(super) fn decide(
             );
         }
         (Some(wanted), None) if wanted.state == State::There => wanted,
+        (None, None) if has_metadata && live.current == 0 && live.keeping.is_none() => {
+            return Decision {
+                writes: vec![Write::Metadata],
+                ..only(Action::Create, "not there; metadata alone")
+            };
+        }
         (None, None) => return left_out("it has no versions"),
         (Some(wanted), None) => {
             let last = secret.versions.iter().rev().find(|version| version.data.is_some());
@@ -99,26 +147,27 @@ pub(super) fn decide(
         }
     };
     let data = wanted.data.as_deref();
-    let is_other_metadata = has_metadata && live.custom_metadata != secret.custom_metadata;
+    let other_metadata = if has_metadata { live.other_metadata(secret) } else { Vec::new() };
     let mut writes = Vec::new();
     if !live.has(data) {
         writes.push(Write::Data { version: wanted.number, after: live.current });
     }
-    writes.extend(is_other_metadata.then_some(Write::CustomMetadata));
+    writes.extend(other_metadata.first().map(|_| Write::Metadata));
     let mut decision = match (&live.data, live.current) {
         _ if writes.is_empty() => only(Action::Unchanged, "as in the point"),
         (None, 0) if has_metadata && secret.current <= REPLAYED_MAX => {
             writes = replay(secret);
-            only(Action::Create, "not there; with its versions")
+            let oldest = secret.versions.iter().find(|of| of.data.is_some()).map(|of| of.number);
+            Decision { oldest, ..only(Action::Create, "not there; with its versions") }
         }
         (None, 0) => only(Action::Create, "not there"),
         (None, _) => only(Action::Create, "its newest version is deleted"),
-        (Some(now), _) => {
-            let mut decision = only(Line::by_policy(policy), "differs");
-            let fields = field_changes(Some(now), data, false).into_iter();
-            decision.line.changes =
-                fields.map(|of| format!("{} {}", of.field, of.change)).collect();
-            decision.line.changes.extend(is_other_metadata.then(|| "custom metadata".to_owned()));
+        (Some(_), _) => {
+            let (mut decision, [now, wanted]) =
+                (only(Line::by_policy(policy), "differs"), live.beside(data));
+            let fields = field_changes(now.as_deref(), wanted.as_deref(), false).into_iter();
+            let fields = fields.map(|of| format!("{} {}", of.field, of.change));
+            decision.line.changes = fields.chain(other_metadata).collect();
             decision
         }
     };
@@ -133,14 +182,26 @@ fn replay(secret: &Secret) -> Vec<Write> {
     let state =
         |number| secret.version(Some(number)).map_or(State::Destroyed, |version| version.state);
     let those = |wanted| Some(numbers().filter(|n| state(*n) == wanted).collect::<Vec<_>>());
-    let has_settings = secret.keeping != Keeping::default();
-    let mut writes: Vec<Write> = has_settings.then_some(Write::Settings).into_iter().collect();
-    writes.extend(numbers().map(|version| Write::Data { version, after: version - 1 }));
+    // Room for all, however few it or its engine keeps by now; and an end for those alone that had one.
+    let room = u32::try_from(secret.versions.len()).unwrap_or(u32::MAX);
+    let mut meanwhile = Keeping { max_versions: room, ..Keeping::default() };
+    let mut writes: Vec<Write> =
+        (room > 1).then_some(Write::Meanwhile(meanwhile)).into_iter().collect();
+    for version in numbers() {
+        let is_expiring = secret.version(Some(version)).is_some_and(|of| of.is_expiring);
+        let after = if is_expiring { secret.keeping.delete_version_after } else { 0 };
+        if std::mem::replace(&mut meanwhile.delete_version_after, after) != after {
+            writes.push(Write::Meanwhile(meanwhile));
+        }
+        writes.push(Write::Data { version, after: version - 1 });
+    }
+    let is_touched = writes.iter().any(|write| matches!(write, Write::Meanwhile(_)));
     writes.extend(those(State::Deleted).filter(|all| !all.is_empty()).map(Write::Delete));
     writes.extend(those(State::Destroyed).filter(|all| !all.is_empty()).map(Write::Destroy));
-    writes.extend(
-        (!has_settings && !secret.custom_metadata.is_empty()).then_some(Write::CustomMetadata),
-    );
+    match secret.keeping != Keeping::default() || !secret.custom_metadata.is_empty() {
+        true => writes.push(Write::Metadata),
+        false => writes.extend(is_touched.then_some(Write::Meanwhile(secret.keeping))),
+    }
     writes
 }
 
@@ -159,6 +220,7 @@ mod tests {
             number,
             created_ms: None,
             state: *state,
+            is_expiring: false,
             data: data(&number.to_string()).filter(|_| *state != State::Destroyed),
         };
         let versions: Vec<Version> = (2..).zip(states).map(version).collect();
@@ -175,18 +237,29 @@ mod tests {
             ..Live::default()
         };
         let write = |version, after| Write::Data { version, after };
+        let room = |max_versions| Write::Meanwhile(Keeping { max_versions, ..Keeping::default() });
         let replayed = vec![
+            room(2),
             write(1, 0),
             write(2, 1),
             write(3, 2),
             Write::Delete(vec![2]),
             Write::Destroy(vec![1]),
+            room(0),
         ];
         for (states, version, live, policy, action, writes) in [
             ([Deleted, There], None, live(0, ""), Policy::Fail, Create, replayed),
             ([Deleted, There], None, live(7, ""), Policy::Fail, Create, vec![write(3, 7)]),
             ([Deleted, There], None, live(7, "3"), Policy::Fail, Unchanged, vec![]),
             ([Deleted, There], None, live(7, "3.0"), Policy::Fail, Conflict, vec![]),
+            (
+                [Deleted, There],
+                None,
+                Live { is_rounded: true, ..live(7, "3.0") },
+                Policy::Fail,
+                Unchanged,
+                vec![],
+            ),
             ([Deleted, There], None, live(7, "9"), Policy::Skip, Skip, vec![]),
             ([Deleted, There], None, live(7, "9"), Policy::Overwrite, Overwrite, vec![write(3, 7)]),
             ([Deleted, There], Some(2), live(0, ""), Policy::Fail, Create, vec![write(2, 0)]),

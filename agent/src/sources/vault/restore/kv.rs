@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::decide::{Live, Write};
 use crate::archives::{Answer, Server, ServerError, Token};
+use crate::sources::vault::api::length;
 
 /// A new engine with versions takes a moment before it serves.
 const UPGRADE: ConstantBuilder =
@@ -43,6 +44,14 @@ struct Versioned {
 #[derive(Deserialize)]
 struct Metadata {
     version: u64,
+    custom_metadata: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+struct Settings {
+    max_versions: u32,
+    cas_required: bool,
+    delete_version_after: String,
     custom_metadata: Option<BTreeMap<String, String>>,
 }
 
@@ -140,11 +149,33 @@ impl Kv {
                 return Ok(Live { data: Some(answer.json::<Data<_>>()?.data), ..Live::default() });
             }
         };
-        Ok(found.map_or_else(Live::default, |Data { data: Versioned { data, metadata } }| Live {
-            current: metadata.version,
-            data,
-            custom_metadata: metadata.custom_metadata.unwrap_or_default(),
-        }))
+        let mut live = Live { is_rounded: place.is_versioned, ..Live::default() };
+        if let Some(Data { data: Versioned { data, metadata } }) = found {
+            (live.current, live.data) = (metadata.version, data);
+            live.custom_metadata = metadata.custom_metadata.unwrap_or_default();
+        }
+        if place.is_versioned {
+            let answer = self.get(&place.of("metadata")).await?;
+            if !answer.status.is_client_error() {
+                let Data::<Settings> { data } = answer.json()?;
+                let Settings { max_versions, cas_required, .. } = data;
+                let delete_version_after =
+                    length(&data.delete_version_after).unwrap_or_default().as_secs();
+                live.keeping = Some(Keeping { max_versions, cas_required, delete_version_after });
+                live.custom_metadata = data.custom_metadata.unwrap_or_default();
+            }
+        }
+        Ok(live)
+    }
+
+    /// Whether it still knows this version of a secret, deleted or not.
+    pub(super) async fn knows(&self, place: &Place, version: u64) -> Result<bool, ServerError> {
+        let request = self.server.request(http::Method::GET, &place.of("data"), Some(&self.token));
+        let answer = request.query("version", version).send().await?;
+        match answer.is_not_found() {
+            true => Ok(answer.body::<Data<Versioned>>().is_ok()),
+            false => answer.ok().map(|_| true),
+        }
     }
 
     pub(super) async fn write(
@@ -182,10 +213,13 @@ impl Kv {
             Write::Destroy(versions) => {
                 self.post(&place.of("destroy"), &json!({"versions": versions})).await
             }
-            Write::CustomMetadata => {
-                self.post(&place.of("metadata"), &json!({"custom_metadata": custom})).await
+            Write::Meanwhile(keeping) => {
+                match self.post(&place.of("metadata"), &as_in_api(*keeping)).await {
+                    Err(error) if error.is_forbidden() => Ok(()),
+                    done => done,
+                }
             }
-            Write::Settings => {
+            Write::Metadata => {
                 let mut settings = as_in_api(secret.keeping);
                 settings["custom_metadata"] = json!(custom);
                 self.post(&place.of("metadata"), &settings).await

@@ -7,7 +7,7 @@ use agent_archive::vault::{Opened, Outline};
 use proto_types::{ByteCount, Code};
 use serde_json::Value;
 
-use super::super::api::{FORCE, Node, SNAPSHOT, may};
+use super::super::api::{FORCE, Node, SNAPSHOT, length, may};
 use super::super::take;
 use super::reach::{Reach, is_same};
 use crate::archives::{Miss, Patience, Server, Token, blocking, refusal};
@@ -108,7 +108,9 @@ pub(super) async fn look(
     let is_known =
         is_same(&first.standing, past.cluster_id(), past.outline.cluster_name.as_deref());
     let is_same = reach.require_same(&first.server, is_known)?;
-    let (token, may_update) = rights(reach, &first.server, is_same).await?;
+    let active = Patience::briefly(async |_| reach.nodes.active().await).await?;
+    reach.require_known_token(&active.server).await?;
+    let (token, may_update) = rights(reach, &active.server, is_same).await?;
     let (outline, leader) = snapshot(reach, &token).await?;
     // What it holds is kept as it is, also where it is damaged.
     let now = Seen::of(outline.clone(), reach).await.unwrap_or(Seen { outline, opened: None });
@@ -183,12 +185,7 @@ async fn read_timeout(server: &Server, token: &Token) -> Option<Duration> {
     let of = |listener: &Value| match &listener["config"]["http_read_timeout"] {
         Value::Null => Some(READ_TIMEOUT),
         Value::Number(seconds) => seconds.as_u64().map(Duration::from_secs),
-        text => {
-            let text = text.as_str()?;
-            let length =
-                text.parse::<jiff::SignedDuration>().ok().map(|length| length.unsigned_abs());
-            text.parse().map(Duration::from_secs).ok().or(length)
-        }
+        text => length(text.as_str()?),
     };
     let all: Option<Vec<Duration>> =
         config["data"]["listeners"].as_array()?.iter().map(of).collect();

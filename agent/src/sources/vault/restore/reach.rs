@@ -105,6 +105,19 @@ impl Reach {
         self.live.first().filter(|_| self.is_token_given)
     }
 
+    /// Refuses a token that was given and is none, as one that was left in the environment.
+    pub(super) async fn require_known_token(&self, server: &Server) -> Result<(), RestoreError> {
+        let Some(token) = self.given_token() else { return Ok(()) };
+        match server.get("auth/token/lookup-self", Some(token)).await?.ok() {
+            Err(error) if error.is_forbidden() && error.to_string().contains("invalid token") => {
+                let words = "Vault does not know the token of VAULT_TOKEN or --vault-token-file: nothing was changed";
+                let remedy = "give another one, or none: then the root token beside the unseal keys is taken";
+                Err(refusal(Code::PermissionDenied, words, remedy))
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn is_service(&self, endpoint: &Endpoint) -> bool {
         let binding = self.cluster.as_ref().map(|cluster| &cluster.binding);
         binding.is_some_and(|of| of.service.is_some() && of.endpoint.address == endpoint.address)

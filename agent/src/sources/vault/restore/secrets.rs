@@ -100,7 +100,14 @@ pub(super) async fn plan<'p>(
     chosen.secrets.retain(|path, _| is_chosen(path.as_bytes()));
     let is_own = is_same(&node.standing, chosen.cluster_id.as_deref(), None);
     let is_own = reach.require_same(&node.server, is_own)?;
-    let kv = Kv { token: token(&reach, &node.server, is_own).await?, server: node.server };
+    // A standby passes calls on, unless it cannot reach its leader or was told not to.
+    let server =
+        match node.server.get("auth/token/lookup-self", None).await?.status.is_redirection() {
+            true => reach.nodes.active().await?.server,
+            false => node.server,
+        };
+    reach.require_known_token(&server).await?;
+    let kv = Kv { token: token(&reach, &server, is_own).await?, server };
 
     let used: BTreeSet<&str> =
         chosen.secrets.values().map(|secret| secret.mount.as_str()).collect();
@@ -213,24 +220,37 @@ impl Secrets<'_> {
 
     /// With whether it was compared.
     async fn compared(&self, one: &One) -> (ItemReport, bool) {
-        let Decision { line, has_metadata, .. } = &one.decision;
+        let line = &one.decision.line;
         if let Some(failure) = &one.failure {
             return (line.ended(Outcome::Failed, failure), false);
         }
         if !line.action.writes() && line.action != Action::Unchanged {
             return (line.as_planned(), false);
         }
-        let data = one.secret.version(self.version).and_then(|version| version.data.as_deref());
-        match self.kv.read(&one.place).await {
-            Ok(now) if !now.has(data) => {
-                (line.ended(Outcome::NotEqual, "its value is another"), true)
-            }
-            Ok(now) if *has_metadata && now.custom_metadata != one.secret.custom_metadata => {
-                (line.ended(Outcome::NotEqual, "its custom metadata is other"), true)
-            }
-            Ok(_) => (line.as_planned(), true),
+        match self.difference(one).await {
+            Ok(None) => (line.as_planned(), true),
+            Ok(Some(what)) => (line.ended(Outcome::NotEqual, what), true),
             Err(error) => (line.ended(Outcome::NotCompared, error), false),
         }
+    }
+
+    /// How a secret is otherwise now than it was to be.
+    async fn difference(
+        &self,
+        One { secret, place, decision, .. }: &One,
+    ) -> Result<Option<String>, ServerError> {
+        let now = self.kv.read(place).await?;
+        let other = if decision.has_metadata { now.other_metadata(secret) } else { Vec::new() };
+        Ok(match decision.oldest {
+            _ if !now.has(secret.version(self.version).and_then(|of| of.data.as_deref())) => {
+                Some("its value is another".to_owned())
+            }
+            _ if !other.is_empty() => Some(format!("it has other {}", other.join(" and "))),
+            Some(oldest) if !self.kv.knows(place, oldest).await? => Some(format!(
+                "its newest version is back, and version {oldest} is not: its engine keeps fewer"
+            )),
+            Some(_) | None => None,
+        })
     }
 }
 
@@ -266,8 +286,15 @@ impl Part for Secrets<'_> {
                     mount: secret.mount.clone(),
                     kv_version: if place.is_versioned { 2 } else { 1 },
                     current: number,
-                    versions: vec![Version { number, created_ms: None, state: State::There, data }],
+                    versions: vec![Version {
+                        number,
+                        created_ms: None,
+                        state: State::There,
+                        is_expiring: false,
+                        data,
+                    }],
                     custom_metadata: live.custom_metadata.clone(),
+                    keeping: live.keeping.unwrap_or(secret.keeping),
                     ..Secret::default()
                 };
                 let record: Record = super::super::records::of_secret(&secret);

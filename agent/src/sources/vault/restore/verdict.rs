@@ -18,12 +18,14 @@ pub(super) fn compare(past: &Seen, now: &Seen) -> Option<Verdict> {
     let (past, now) = (&past.opened.as_ref()?.catalog, &now.opened.as_ref()?.catalog);
     let mut there: std::collections::BTreeMap<_, _> = records::all(now).collect();
     let mut verdict = Verdict::default();
+    let is_kv =
+        |path: &str| past.mounts.iter().any(|of| of.path == path && of.kv_version.is_some());
     for (path, record) in records::all(past) {
         verdict.compared += 1;
         match there.remove(path) {
             None => verdict.differing.push((path.to_owned(), "only in the point")),
             Some(other) if other.mark == record.mark => {}
-            Some(_) if past.secrets.contains_key(path) => {
+            Some(_) if past.secrets.contains_key(path) || is_kv(path) => {
                 verdict.differing.push((path.to_owned(), "differs"))
             }
             Some(_) => verdict.moved.push(path.to_owned()),

@@ -50,7 +50,10 @@ pub(in super::super) async fn plan<'p>(
     let start = match (begun, open) {
         _ if nodes.iter().all(|node| !node.standing.initialized) => Start::Fresh,
         (Some(first), None) => Start::Begun(first),
-        (Some(first), Some(node)) if knows_root(node, &first).await? => Start::Begun(first),
+        // Without a leader nobody can tell yet; nothing is sent before one has.
+        (Some(first), Some(_)) if knows_root(&reach.nodes, &first).await.unwrap_or(true) => {
+            Start::Begun(first)
+        }
         (None, None) => Start::Sealed,
         (_, Some(_)) => Start::Serving(Box::new(preflight::look(&reach, &nodes, &past).await?)),
     };
@@ -153,9 +156,9 @@ impl State<'_> {
                 "it is sealed, and is unsealed first to keep what it holds",
             ),
             (_, Some(Serving { is_same: false, .. })) => {
-                (Line::by_policy(policy), "it is another Vault, and loses all it has")
+                (Line::by_policy(policy), "it is another Vault, with a state of its own")
             }
-            (_, Some(_)) => (Line::by_policy(policy), "all that it holds is replaced"),
+            (_, Some(_)) => (Line::by_policy(policy), "it has a state of its own"),
         };
         let is_held_back = self.secret.as_ref().is_some_and(|secret| secret.action == Action::Skip);
         self.line = Line::new(

@@ -6,9 +6,9 @@ use http::Method;
 use proto_types::Code;
 
 use super::{SETTLING, Start, State};
-use crate::archives::{Patience, ServerError, Token, refusal};
+use crate::archives::{Miss, Patience, ServerError, Token, refusal};
 use crate::restore::{Action, RestoreError};
-use crate::sources::vault::api::{Canary, FORCE, Node};
+use crate::sources::vault::api::{Canary, FORCE, Nodes};
 use crate::sources::vault::key_file::KeyFile;
 use crate::sources::vault::restore::nodes::{self, PAUSE};
 use crate::sources::vault::restore::preflight::{self, RAISE};
@@ -19,12 +19,12 @@ const OPENING: Duration = Duration::from_secs(30);
 /// After it has taken in a snapshot Vault rests for five seconds.
 const RESTING: Duration = Duration::from_secs(8);
 
-/// Whether a node knows the root token that came with these keys.
-pub(super) async fn knows_root(node: &Node, keys: &KeyFile) -> Result<bool, ServerError> {
+/// Whether the leader knows the root token that came with these keys.
+pub(super) async fn knows_root(nodes: &Nodes, keys: &KeyFile) -> Result<bool, Miss> {
     let token = Token::new(keys.root_token.clone().unwrap_or_default());
-    match node.server.get("auth/token/lookup-self", Some(&token)).await?.ok() {
+    match nodes.active().await?.server.get("auth/token/lookup-self", Some(&token)).await?.ok() {
         Err(error) if error.is_forbidden() => Ok(false),
-        known => known.map(|_| true),
+        known => Ok(known.map(|_| true)?),
     }
 }
 
@@ -128,7 +128,7 @@ impl State<'_> {
             }
         };
         nodes::follow(&mut self.nodes, &[&first, &self.keys], SETTLING).await?;
-        if knows_root(&self.nodes[0], &first).await? {
+        if Patience::briefly(async |_| knows_root(&self.reach.nodes, &first).await).await? {
             let token = Token::new(first.root_token.clone().unwrap_or_default());
             self.sent_to = Some(self.send(&token, &[FORCE]).await?);
         }
