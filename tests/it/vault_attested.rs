@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tests::vault::stub::{Stub, Writer, these};
 use tests::vault::{Plan, Vault, made};
-use tests::{Agent, Cli, Shared, web};
+use tests::{Agent, Cli, Fleet, Settings, web};
 
 use crate::vault::{assert_findings, enrol, item, proved, refused, restore, show, table, text};
 
@@ -192,8 +192,10 @@ async fn vault_snapshots_that_are_cut_or_stall_are_refused_and_a_rekey_on_the_wa
 }
 
 /// An agent of a server that is made up.
-async fn of_stub(snapshot: Writer) -> (Stub, Shared, Agent) {
-    let (stub, fleet) = (Stub::start(snapshot).await, Shared::fleet().await);
+async fn of_stub(snapshot: Writer) -> (Stub, Fleet, Agent) {
+    // As large as a coordinator takes by default.
+    let settings = Settings { bundle_bytes_max: 64 << 30, ..Settings::default() };
+    let (stub, fleet) = (Stub::start(snapshot).await, Fleet::start_with(settings).await);
     let files = fleet.scratch("source");
     std::fs::write(files.join("token"), "any").expect("written");
     std::fs::write(files.join("keys"), hex::encode(made::UNSEAL_KEY)).expect("written");
@@ -203,7 +205,7 @@ async fn of_stub(snapshot: Writer) -> (Stub, Shared, Agent) {
         files.join("token"),
         files.join("keys")
     );
-    let agent = Agent::enrol_with(&fleet, fleet.cluster(), &files, &table).await;
+    let agent = Agent::enrol_with(&fleet, "harbour", &files, &table).await;
     (stub, fleet, agent)
 }
 
