@@ -159,6 +159,8 @@ async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_on
         Code::Unavailable,
         &["http_read_timeout"],
     );
+    // No other has joined a Vault whose keys are to change.
+    assert_eq!(fresh.standing(1).await.expect("it answers")["initialized"], false);
     // It is initialised by now, and sealed again.
     fresh.tap.refuse_restores(false);
     fresh.kill(0);

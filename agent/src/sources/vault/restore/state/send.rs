@@ -116,7 +116,8 @@ impl State<'_> {
         )
     }
 
-    /// Makes a Vault of the nodes, unless an earlier run did, and gives it the snapshot, unless that one did too.
+    /// Makes a Vault of the first node, unless an earlier run did, and gives it the snapshot, unless that one did too.
+    /// The others join afterwards: one that misses the moment of a snapshot keeps the keys of before, and is locked out.
     pub(super) async fn found(&mut self) -> Result<(), RestoreError> {
         let first = match &self.start {
             Start::Begun(first) => first.clone(),
@@ -127,7 +128,7 @@ impl State<'_> {
                 first
             }
         };
-        nodes::follow(&mut self.nodes, &[&first, &self.keys], SETTLING).await?;
+        nodes::follow(&mut self.nodes[..1], &[&first, &self.keys], SETTLING).await?;
         if Patience::briefly(async |_| knows_root(&self.reach.nodes, &first).await).await? {
             let token = Token::new(first.root_token.clone().unwrap_or_default());
             self.sent_to = Some(self.send(&token, &[FORCE]).await?);
