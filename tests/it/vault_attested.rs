@@ -66,7 +66,9 @@ async fn vault_no_point_lacks_a_write_whatever_befalls_the_leader_in_mid_snapsho
                 before.iter().filter(|path| !has.contains(path.as_str())).collect();
             assert!(lacking.is_empty(), "round {round}: point {point} lacks {lacking:?}");
             again[fault] += u64::from(vault.tap.calls().len() > 1);
-            if fault == 1 {
+            // One that was paused may go on saying that it leads, and the next round would pause the wrong one.
+            if fault == 1 || fault == 0 && vault.claims_office(leader).await {
+                vault.kill(leader);
                 vault.start_node(leader).await;
             }
             for node in 0..3 {
@@ -191,8 +193,8 @@ async fn vault_snapshots_that_are_cut_or_stall_are_refused_and_a_rekey_on_the_wa
     );
 }
 
-/// An agent of a server that is made up.
-async fn of_stub(snapshot: Writer) -> (Stub, Fleet, Agent) {
+/// An agent of a server that is made up, which it names after others.
+async fn of_stub(snapshot: Writer, others: &[&Stub]) -> (Stub, Fleet, Agent) {
     // As large as a coordinator takes by default.
     let settings = Settings { bundle_bytes_max: 64 << 30, ..Settings::default() };
     let (stub, fleet) = (Stub::start(snapshot).await, Fleet::start_with(settings).await);
@@ -201,7 +203,7 @@ async fn of_stub(snapshot: Writer) -> (Stub, Fleet, Agent) {
     std::fs::write(files.join("keys"), hex::encode(made::UNSEAL_KEY)).expect("written");
     let table = format!(
         "[[sources]]\nkind = \"vault\"\naddress = {:?}\ntoken_file = {:?}\nkeys_file = {:?}\nstall_seconds = 60\n",
-        stub.address(),
+        others.iter().chain([&&stub]).map(|stub| stub.address()).collect::<Vec<_>>(),
         files.join("token"),
         files.join("keys")
     );
@@ -217,9 +219,18 @@ fn mounts() -> Vec<u8> {
 }
 
 #[tokio::test]
+async fn vault_leader_is_found_behind_a_node_that_says_it_leads_and_takes_no_write() {
+    let deposed = Stub::start(these(Vec::new())).await;
+    deposed.conduct().is_deposed = true;
+    let (_stub, _fleet, agent) = of_stub(these(made::archive(vec![mounts()])), &[&deposed]).await;
+    proved(&agent).await;
+    assert!(agent.log().text().contains("node is not the leader"));
+}
+
+#[tokio::test]
 async fn vault_whole_snapshots_do_not_count_of_a_leader_that_was_elected_again_or_lacks_the_canary()
 {
-    let (stub, _fleet, agent) = of_stub(these(made::archive(vec![mounts()]))).await;
+    let (stub, _fleet, agent) = of_stub(these(made::archive(vec![mounts()])), &[]).await;
     stub.conduct().is_reelected = true;
     refused(&agent).await.assert_refused(
         "another term of office",
@@ -244,19 +255,22 @@ async fn vault_memory_does_not_grow_with_the_state_and_a_small_change_costs_litt
     let (mebibytes, edition) = (number("STRONGROOM_VAULT_MIB", 320), Arc::new(AtomicU64::new(0)));
     let (secrets, changed) = (number("STRONGROOM_VAULT_SECRETS", mebibytes * 16), edition.clone());
     let value = "x".repeat(usize::try_from((mebibytes << 20) / secrets).expect("small"));
-    let (_stub, _fleet, agent) = of_stub(Arc::new(move |to| {
-        let edition = changed.load(Ordering::Relaxed);
-        let secret = |number: u64| {
-            let edition = if number == secrets / 2 { edition } else { 0 };
-            made::sealed(
-                &format!("logical/m/{number:09}"),
-                format!("{{\"e{edition}\":\"{value}\"}}"),
-            )
-        };
-        let head = [made::core(), vec![mounts()]].concat();
-        let bytes = head.concat().len() as u64 + secrets * secret(0).len() as u64;
-        made::write(to, bytes, head.into_iter().chain((0..secrets).map(secret)))
-    }))
+    let (_stub, _fleet, agent) = of_stub(
+        Arc::new(move |to| {
+            let edition = changed.load(Ordering::Relaxed);
+            let secret = |number: u64| {
+                let edition = if number == secrets / 2 { edition } else { 0 };
+                made::sealed(
+                    &format!("logical/m/{number:09}"),
+                    format!("{{\"e{edition}\":\"{value}\"}}"),
+                )
+            };
+            let head = [made::core(), vec![mounts()]].concat();
+            let bytes = head.concat().len() as u64 + secrets * secret(0).len() as u64;
+            made::write(to, bytes, head.into_iter().chain((0..secrets).map(secret)))
+        }),
+        &[],
+    )
     .await;
     let began = std::time::Instant::now();
     proved(&agent).await;

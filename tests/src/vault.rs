@@ -286,15 +286,17 @@ impl Vault {
         .await;
     }
 
+    /// Whether a node says that it serves as leader.
+    pub async fn claims_office(&self, node: usize) -> bool {
+        let health = self.ask(node, "GET", "sys/health", "", &Value::Null).await;
+        health.is_some_and(|(status, _)| status == 200)
+    }
+
     /// The node that serves as leader, but for one.
     pub async fn leader_but(&self, not: Option<usize>) -> usize {
         until("a node leads", async || {
             for node in (0..self.nodes.len()).filter(|node| Some(*node) != not) {
-                if self
-                    .ask(node, "GET", "sys/health", "", &Value::Null)
-                    .await
-                    .is_some_and(|(status, _)| status == 200)
-                {
+                if self.claims_office(node).await {
                     return Some(node);
                 }
             }

@@ -19,6 +19,8 @@ pub struct Conduct {
     pub snapshot: Writer,
     /// Whether it loses its office with each snapshot, and is elected again.
     pub is_reelected: bool,
+    /// Whether it says that it leads, and takes no write.
+    pub is_deposed: bool,
     /// Whether it says yes to a canary, which no snapshot of its has.
     pub takes_canaries: bool,
     /// How many snapshots it was asked for.
@@ -66,6 +68,9 @@ fn answer(conduct: &mut Conduct, path: &str) -> Answer {
             });
             return answer;
         }
+        _ if conduct.is_deposed => {
+            return web::whole(500, r#"{"errors":["failed to write: node is not the leader"]}"#);
+        }
         _ if path.starts_with("/v1/cubbyhole/") && conduct.takes_canaries => json!({}),
         _ => return web::whole(403, r#"{"errors":["permission denied"]}"#),
     };
@@ -75,7 +80,13 @@ fn answer(conduct: &mut Conduct, path: &str) -> Answer {
 impl Stub {
     /// One that leads for good, and whose token has no cubbyhole.
     pub async fn start(snapshot: Writer) -> Self {
-        let conduct = Conduct { snapshot, is_reelected: false, takes_canaries: false, asked: 0 };
+        let conduct = Conduct {
+            snapshot,
+            is_reelected: false,
+            is_deposed: false,
+            takes_canaries: false,
+            asked: 0,
+        };
         let (port, conduct) = (Port::reserve(), Arc::new(Mutex::new(conduct)));
         let shared = conduct.clone();
         let serving = web::serve(&port, move |request| {

@@ -1,5 +1,7 @@
 //! What is asked of Vault whatever for: how a node stands, who leads, and what a token may.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use agent_archive::Product;
@@ -25,6 +27,9 @@ pub(super) struct Nodes {
     service: Option<String>,
     /// Where their pods are.
     namespace: Option<String>,
+    /// Which is asked first. A leader that was paused may say for good that it leads, and take no write: so each time
+    /// another one.
+    turn: Arc<AtomicUsize>,
 }
 
 /// What `sys/seal-status` says.
@@ -112,7 +117,8 @@ impl Nodes {
             _ => addresses.iter().map(|address| endpoint.at(address)).collect(),
         };
         let service = cluster.and_then(|cluster| cluster.binding.service.clone());
-        Self { endpoints, service, namespace: cluster.map(|of| of.name.namespace.clone()) }
+        let namespace = cluster.map(|of| of.name.namespace.clone());
+        Self { endpoints, service, namespace, turn: Arc::default() }
     }
 
     /// By the name in its address, or else by one that the others are known by.
@@ -142,8 +148,9 @@ impl Nodes {
     }
 
     async fn first<T>(&self, ask: impl AsyncFn(&Endpoint) -> Result<T, Miss>) -> Result<T, Miss> {
-        let mut miss = None;
-        for endpoint in &self.endpoints {
+        let (mut miss, count) = (None, self.endpoints.len());
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed) % count.max(1);
+        for endpoint in self.endpoints.iter().cycle().skip(turn).take(count) {
             match ask(endpoint).await {
                 Ok(found) => return Ok(found),
                 // One that answers says more than one that does not.
