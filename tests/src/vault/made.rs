@@ -131,7 +131,7 @@ pub fn write(to: impl Write, bytes: u64, records: impl Iterator<Item = Vec<u8>>)
     tar.into_inner()?.finish()?.flush()
 }
 
-/// The archive of these records behind those of [`core`].
+/// The archive of these records behind those of [`core()`].
 ///
 /// # Panics
 /// Never: it is written into memory.
