@@ -32,7 +32,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .collect()
 }
 
-const OURS: [&str; 11] = [
+const OURS: [&str; 13] = [
     "proto",
     "proto-types",
     "bundle",
@@ -41,6 +41,8 @@ const OURS: [&str; 11] = [
     "coordinator-core",
     "agent",
     "agent-archive",
+    "agent-neuvector",
+    "counterpart",
     "strongroom",
     "tests",
     "benches",
@@ -51,11 +53,22 @@ fn invariant_l1_edges_between_packages_point_down_only() {
     let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
         (
             "strongroom",
-            &["coordinator", "agent", "agent-archive", "bundle", "proto", "proto-types"][..],
+            &[
+                "coordinator",
+                "agent",
+                "agent-archive",
+                "agent-neuvector",
+                "bundle",
+                "proto",
+                "proto-types",
+            ][..],
         ),
         ("coordinator", &["coordinator-core", "storage", "proto", "proto-types"][..]),
-        ("agent", &["agent-archive", "bundle", "proto", "proto-types"][..]),
+        ("agent", &["agent-archive", "agent-neuvector", "bundle", "proto", "proto-types"][..]),
         ("agent-archive", &["proto-types"][..]),
+        ("agent-neuvector", &["proto-types"][..]),
+        // What stands in for a controller shares no code with what is tried on it.
+        ("counterpart", &[][..]),
         ("coordinator-core", &["proto-types"][..]),
         ("bundle", &["proto-types"][..]),
         ("storage", &["proto-types"][..]),
@@ -87,11 +100,11 @@ fn invariant_l1_libraries_stay_behind_their_doors() {
         ("k8s-openapi", &["agent"]),
         ("openraft", &["coordinator", "storage"]),
         ("sled", &["storage", "agent"]),
-        ("aes-gcm", &["bundle", "agent-archive"]),
+        ("aes-gcm", &["bundle", "agent-archive", "agent-neuvector"]),
         ("hkdf", &["bundle"]),
         // One SHA-256 for what is stored; another, which wipes itself, for what is secret.
         ("ring", &["proto-types"]),
-        ("sha2", &["bundle", "agent", "agent-archive"]),
+        ("sha2", &["bundle", "agent", "agent-archive", "agent-neuvector"]),
         ("hpke", &["bundle"]),
         // Splitting the recovery key, the text of a share, and asking for one unseen.
         ("vsss-rs", &["bundle", "agent-archive"]),
@@ -105,7 +118,7 @@ fn invariant_l1_libraries_stay_behind_their_doors() {
     let dependencies = dependencies();
     for (library, doors) in doors {
         for (package, names) in &dependencies {
-            if ["tests", "benches"].contains(&package.as_str()) {
+            if ["tests", "counterpart", "benches"].contains(&package.as_str()) {
                 continue;
             }
             assert!(
@@ -116,7 +129,7 @@ fn invariant_l1_libraries_stay_behind_their_doors() {
     }
     // The thinking part cannot do I/O.
     for library in ["tokio", "tonic", "rustix", "tempfile", "getrandom", "tracing", "metrics"] {
-        for package in ["coordinator-core", "bundle", "agent-archive"] {
+        for package in ["coordinator-core", "bundle", "agent-archive", "agent-neuvector"] {
             assert!(!dependencies[package].contains(library), "{package} must not know {library}");
         }
     }

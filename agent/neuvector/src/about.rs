@@ -1,0 +1,75 @@
+//! What is said of a key in a list: enough to know it again, and nothing that is secret.
+
+use std::collections::HashMap;
+
+use proto_types::count;
+use serde_json::Value;
+
+use crate::export::{BY_RESOURCE, FEDERATED, LEARNED, maker};
+use crate::{Export, endpoint, order};
+
+/// All keys in the order of an export, but rules in the order in which they count, each with its place from 1. A rule
+/// without a place is not in force.
+#[must_use]
+pub fn in_order(export: &Export) -> Vec<(&str, Option<usize>)> {
+    let mut places = HashMap::new();
+    for list in export.pairs.keys().filter(|key| order::is_list(key)) {
+        let heads = order::heads(export, list).into_iter().zip(1..);
+        places.extend(heads.map(|(head, place)| ((list.clone(), head.id), place)));
+    }
+    let placed = |key: &str| places.get(&order::list_of(key)?).copied();
+    let mut keys: Vec<(&str, Option<usize>)> =
+        export.pairs.keys().map(|key| (key.as_str(), placed(key))).collect();
+    keys.sort_by_cached_key(|(key, place)| {
+        let list = order::list_of(key).map(|(list, _)| list);
+        (endpoint::place(key), list.is_none(), list, place.unwrap_or(usize::MAX))
+    });
+    keys
+}
+
+/// `place`: as [`in_order`] says.
+#[must_use]
+pub fn about(export: &Export, key: &str, place: Option<usize>) -> String {
+    let value = export.value(key);
+    let text = |name: &str| value[name].as_str().unwrap_or_default();
+    let length = |list: &Value| list.as_array().map_or(0, Vec::len) as u64;
+    let is_rule = order::list_of(key).is_some();
+    let what = match endpoint::split(key).0 {
+        _ if value.is_null() => "not set".to_owned(),
+        _ if order::is_list(key) => format!("the order of {}", count(length(&value), "rule")),
+        "policy" => {
+            format!("{} {} -> {} {}", text("action"), text("from"), text("to"), text("ports"))
+        }
+        "admission_control" if is_rule => {
+            let criteria = value["criteria"].as_array().into_iter().flatten();
+            let names: Vec<&str> = criteria.filter_map(|one| one["name"].as_str()).collect();
+            format!("{} by {}", text("rule_type"), names.join(", "))
+        }
+        "admission_control" if value["enable"] == true => format!("on, {}", text("mode")),
+        "admission_control" => "off".to_owned(),
+        "response_rule" => format!("at {} {}", text("event"), text("group")),
+        "group" => format!("{} {}", text("kind"), text("policy_mode")),
+        "process_profile" => count(length(&value["process"]), "rule"),
+        "file_monitor" => count(length(&value["filters"]), "filter"),
+        "dlp_group" | "waf_group" => count(length(&value["sensors"]), "sensor"),
+        "user" | "apikey" => text("role").to_owned(),
+        "registry" => text("type").to_owned(),
+        "server" => {
+            let kind = ["ldap", "saml", "oidc"].into_iter().find(|kind| value[kind].is_object());
+            kind.unwrap_or_default().to_uppercase()
+        }
+        "system" => text("cluster_name").to_owned(),
+        _ => String::new(),
+    };
+    let is_off = value["Disable"] == true || is_rule && value["disable"] == true;
+    let marks = [
+        (is_off || key.starts_with("server/") && value["enable"] == false, "disabled"),
+        (is_rule && place.is_none(), "not in force"),
+        (maker(&value) == LEARNED && value["reserved"] != true, "learned"),
+        (maker(&value) == BY_RESOURCE, "by a custom resource"),
+        (maker(&value) == FEDERATED, "federated"),
+    ];
+    let marks = marks.into_iter().filter(|(is, _)| *is).map(|(_, mark)| mark);
+    let parts = [what.trim()].into_iter().chain(marks).filter(|part| !part.is_empty());
+    parts.collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,83 @@
+//! Who will get into a NeuVector that has imported an export: its users and API keys are those of the file.
+
+use sha2::{Digest, Sha512};
+use zeroize::Zeroizing;
+
+use crate::Export;
+use crate::field::stretched;
+
+/// An API key, as its header has it: `NAME:SECRET`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ApiKey(Zeroizing<String>);
+
+/// What a key is worth by an export.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// The export has no key of its name, or that has another secret.
+    Unknown,
+    /// Its time is over.
+    Ended,
+    /// It may do less than import.
+    Lesser,
+    /// It may import, until this second since 1970.
+    Admin(u64),
+}
+
+impl ApiKey {
+    /// None of what has another form.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let parts: Vec<&str> = text.split(':').collect();
+        let is_one = matches!(parts[..], [name, secret] if !name.is_empty() && !secret.is_empty());
+        is_one.then(|| Self(text.to_owned().into()))
+    }
+
+    /// With its secret.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.0
+    }
+
+    /// Under which an export has it.
+    #[must_use]
+    pub fn key(&self) -> String {
+        format!("apikey/{}", self.parts().0)
+    }
+
+    fn parts(&self) -> (&str, &str) {
+        self.0.split_once(':').unwrap_or_default()
+    }
+
+    /// At this second since 1970. Takes a tenth of a second.
+    #[must_use]
+    pub fn standing(&self, export: &Export, now: u64) -> Standing {
+        let stored = export.value(&self.key());
+        let end = stored["expiration_timestamp"].as_u64();
+        let end = end.filter(|_| stored["expiration_type"] != "never").unwrap_or(u64::MAX);
+        let is_primary = export.header.exported_from_role == "master";
+        match stored["role"].as_str() {
+            _ if !is_hash_of(self.parts().1, stored["secret_key_hash"].as_str()) => {
+                Standing::Unknown
+            }
+            _ if end <= now => Standing::Ended,
+            Some("fedAdmin") => Standing::Admin(end),
+            Some("admin") if !is_primary => Standing::Admin(end),
+            _ => Standing::Lesser,
+        }
+    }
+}
+
+/// Whether a user of an export has this password.
+#[must_use]
+pub fn has_password(export: &Export, user: &str, password: &str) -> bool {
+    is_hash_of(password, export.value(&format!("user/{user}"))["password_hash"].as_str())
+}
+
+fn is_hash_of(secret: &str, hash: Option<&str>) -> bool {
+    match hash.unwrap_or_default().split('-').collect::<Vec<_>>()[..] {
+        ["s", salt, hash] => hex::decode(salt)
+            .is_ok_and(|salt| hex::encode(*stretched(secret.as_bytes(), &salt)) == hash),
+        [old] => hex::encode(Sha512::digest(secret)) == old,
+        _ => false,
+    }
+}

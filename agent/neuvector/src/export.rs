@@ -1,0 +1,259 @@
+//! An export: a header, then pairs of lines, key and value. The files of the controllers' volume have the same pairs.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::endpoint::{self, PREFIX, SECTIONS, Shape};
+use crate::{Flaw, Version, file, order};
+
+/// The file of a volume that says which version wrote the others.
+pub const VERSION_FILE: &str = "version.backup";
+
+/// `cfg_type`: where something comes from.
+pub(crate) const LEARNED: u64 = 1;
+pub(crate) const BY_PEOPLE: u64 = 2;
+pub(crate) const BY_RESOURCE: u64 = 3;
+pub(crate) const FEDERATED: u64 = 4;
+
+/// The `cfg_type` of a value; 0 where it has none.
+pub(crate) fn maker(value: &Value) -> u64 {
+    value["cfg_type"].as_u64().unwrap_or(0)
+}
+
+/// The first line.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Header {
+    /// Of the controller, as `v5.4.7`.
+    pub version: String,
+    /// The last upgrade that its store went through.
+    pub kv_version: String,
+    /// RFC 3339; empty where nobody knows.
+    #[serde(default)]
+    pub created_at: String,
+    /// What it has all of, and what an import purges.
+    #[serde(default, deserialize_with = "or_none")]
+    pub sections: Vec<String>,
+    /// Empty, `master` for the primary of a federation, or `joint` for a managed cluster.
+    #[serde(default)]
+    pub exported_from_role: String,
+    /// There from 5.4.7 on, and always empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dek_encrypted: Option<String>,
+}
+
+fn or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    Ok(Option::deserialize(from)?.unwrap_or_default())
+}
+
+impl Header {
+    /// None of a build between releases.
+    #[must_use]
+    pub fn release(&self) -> Option<Version> {
+        Version::parse(&self.version)
+    }
+
+    /// Whether its controller seals under the store Secret.
+    #[must_use]
+    pub fn has_own_key(&self) -> bool {
+        self.release().map_or(self.dek_encrypted.is_some(), |of| of >= Version::OWN_KEY)
+    }
+
+    /// Whether it has all of a section.
+    #[must_use]
+    pub fn has(&self, section: &str) -> bool {
+        self.sections.iter().any(|own| own == section || own == "all")
+    }
+
+    /// Whether it has all of every section.
+    #[must_use]
+    pub fn has_all(&self) -> bool {
+        SECTIONS.iter().all(|section| self.has(section))
+    }
+}
+
+/// NeuVector's configuration, or a part of it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Export {
+    /// What it says of itself.
+    pub header: Header,
+    /// Values as they were written, by key. What nobody set is empty.
+    pub pairs: BTreeMap<String, String>,
+    /// Why NeuVector would not read the file as it is read here.
+    pub remarks: Vec<&'static str>,
+}
+
+impl Export {
+    /// Reads a file as people have it: gzip, within a multipart body, or unpacked.
+    ///
+    /// # Errors
+    /// When it is something else, or damaged.
+    pub fn read(bytes: &[u8]) -> Result<Self, Flaw> {
+        let (text, remark) = file::text_of(bytes)?;
+        let (first, rest) = text.split_once('\n').unwrap_or((&text, ""));
+        let header = serde_json::from_str(first).map_err(|_| file::what_else(&text))?;
+        let mut export = Self { header, pairs: BTreeMap::new(), remarks: Vec::from_iter(remark) };
+        export.add_lines(rest, 2)?;
+        Ok(export)
+    }
+
+    /// Reads the files of a volume, by their names.
+    ///
+    /// # Errors
+    /// When one is damaged, or [`VERSION_FILE`] is missing.
+    pub fn of_volume(files: &BTreeMap<String, Vec<u8>>) -> Result<Self, Flaw> {
+        let header = files.get(VERSION_FILE).and_then(|bytes| proto_types::file_text(bytes));
+        let header = header.and_then(|text| serde_json::from_str::<Header>(&text).ok());
+        let header = header
+            .ok_or_else(|| Flaw::Damaged(format!("{VERSION_FILE} is missing, or no version")))?;
+        let mut export = Self { header, pairs: BTreeMap::new(), remarks: Vec::new() };
+        for (name, bytes) in files.iter().filter(|(name, _)| *name != VERSION_FILE) {
+            let text = proto_types::file_text(bytes);
+            let text = text.ok_or_else(|| Flaw::Damaged(format!("{name} is no text")))?;
+            export.add_lines(&text, 1).map_err(|flaw| match flaw {
+                Flaw::Damaged(why) => Flaw::Damaged(format!("{name}: {why}")),
+                flaw => flaw,
+            })?;
+        }
+        // Controllers write no file for what nobody set.
+        for name in ["eula_oss", "scan"] {
+            export.pairs.entry(name.to_owned()).or_default();
+        }
+        let role = export.value("federation/membership")["fed_role"].as_str().map(str::to_owned);
+        export.header.exported_from_role = role.unwrap_or_default();
+        export.header.sections = SECTIONS.map(str::to_owned).to_vec();
+        Ok(export)
+    }
+
+    fn add_lines(&mut self, text: &str, first: usize) -> Result<(), Flaw> {
+        let mut lines = text.lines().map(str::trim).zip(first..).peekable();
+        while let Some((line, number)) = lines.next() {
+            if line.is_empty() {
+                continue;
+            }
+            let value = lines.next_if(|(value, _)| !value.starts_with(PREFIX));
+            if line.starts_with('#') || value.is_some_and(|(value, _)| value.starts_with('#')) {
+                continue;
+            }
+            let key = line.strip_prefix(PREFIX).filter(|key| !endpoint::split(key).0.is_empty());
+            let key = key.ok_or_else(|| Flaw::Damaged(format!("line {number} is no key")))?;
+            let shape = endpoint::of_key(key).map(|endpoint| endpoint.shape);
+            let value = match value {
+                Some((value, _)) => value,
+                None if shape.is_some_and(|shape| shape != Shape::Single) || key == "system" => {
+                    return Err(Flaw::Damaged(format!("the key in line {number} has no value")));
+                }
+                None => {
+                    self.remark("its blank lines are gone, which NeuVector needs");
+                    ""
+                }
+            };
+            let is_json = || serde_json::from_str::<IgnoredAny>(value).is_ok();
+            if shape.is_some() && !value.is_empty() && !is_json() {
+                let number = number + 1;
+                return Err(Flaw::Damaged(format!("line {number} is cut off, or no JSON")));
+            }
+            self.pairs.insert(key.to_owned(), value.to_owned());
+        }
+        if !text.is_empty() && !text.ends_with('\n') {
+            self.remark("its last line has no end, and NeuVector drops such a line in silence");
+        }
+        Ok(())
+    }
+
+    fn remark(&mut self, words: &'static str) {
+        if !self.remarks.contains(&words) {
+            self.remarks.push(words);
+        }
+    }
+
+    /// A key's value; null where there is none.
+    #[must_use]
+    pub fn value(&self, key: &str) -> Value {
+        self.pairs.get(key).map(|text| parsed(text)).unwrap_or_default()
+    }
+
+    /// The keys that begin so.
+    pub(crate) fn below<'e>(&'e self, start: &'e str) -> impl Iterator<Item = &'e String> {
+        let from = self.pairs.range(start.to_owned()..).map(|(key, _)| key);
+        from.take_while(move |key| key.starts_with(start))
+    }
+
+    fn has_endpoint(&self, name: &str) -> bool {
+        self.pairs.contains_key(name) || self.below(&format!("{name}/")).next().is_some()
+    }
+
+    /// Endpoints that cannot be as they are here. A controller that misses a lock leaves them out, and says that all
+    /// is well.
+    #[must_use]
+    pub fn lacking(&self) -> Vec<&'static str> {
+        let is_old = self.header.release().is_some_and(|release| release < Version::FIVE);
+        let lacks = |of: &&endpoint::Endpoint| match of.name {
+            "policy" => order::lacks_list(self),
+            name if is_old && !["user", "system", "group"].contains(&name) => false,
+            name => of.is_always && !self.has_endpoint(name),
+        };
+        let expected = endpoint::ALL.iter().filter(|endpoint| self.header.has(endpoint.section));
+        expected.filter(lacks).map(|endpoint| endpoint.name).collect()
+    }
+
+    /// Keys that neither a new installation has, nor its init ConfigMap, its custom resources or its learning bring.
+    pub fn made_by_people(&self) -> impl Iterator<Item = &String> {
+        self.pairs.keys().filter(|key| match endpoint::split(key).0 {
+            "apikey" | "registry" | "sigstore_roots_of_trust" | "script" | "cloud" => true,
+            "group" | "policy" | "admission_control" => {
+                let value = self.value(key);
+                let is_given = value["reserved"] == true || value["critical"] == true;
+                maker(&value) == BY_PEOPLE && !is_given && *key != "admission_control/default/state"
+            }
+            _ => false,
+        })
+    }
+
+    /// Whether any of its policy comes from a custom resource.
+    #[must_use]
+    pub fn has_resources(&self) -> bool {
+        self.pairs.values().any(|value| maker(&parsed(value)) == BY_RESOURCE)
+    }
+
+    fn lines(&self, is_wanted: impl Fn(&str) -> bool) -> String {
+        let mut pairs: Vec<_> = self.pairs.iter().filter(|(key, _)| is_wanted(key)).collect();
+        pairs.sort_by_cached_key(|(key, _)| endpoint::place(key));
+        pairs.into_iter().flat_map(|(key, value)| [PREFIX, key, "\n", value, "\n"]).collect()
+    }
+
+    /// As NeuVector imports it.
+    #[must_use]
+    pub fn gzip(&self) -> Vec<u8> {
+        let header = serde_json::to_string(&self.header).unwrap_or_default();
+        let mut packed = GzEncoder::new(Vec::new(), Compression::default());
+        let written = packed.write_all([&header, "\n", &self.lines(|_| true)].concat().as_bytes());
+        // Memory takes all.
+        written.and_then(|()| packed.finish()).unwrap_or_default()
+    }
+
+    /// The files from which starting controllers restore themselves, by name. [`VERSION_FILE`] is the last.
+    #[must_use]
+    pub fn volume(&self) -> Vec<(String, String)> {
+        let file = |of: &endpoint::Endpoint| {
+            (format!("{}.backup", of.name), self.lines(|key| endpoint::split(key).0 == of.name))
+        };
+        let [version, kv] = [&self.header.version, &self.header.kv_version].map(|text| json!(text));
+        let version = format!("{{\"version\":{version},\"kv_version\":{kv}}}\n");
+        endpoint::ALL.iter().map(file).chain([(VERSION_FILE.to_owned(), version)]).collect()
+    }
+}
+
+/// What is no JSON is a text; nothing is null.
+pub(crate) fn parsed(text: &str) -> Value {
+    match serde_json::from_str(text) {
+        Ok(value) => value,
+        Err(_) if text.is_empty() => Value::Null,
+        Err(_) => text.into(),
+    }
+}

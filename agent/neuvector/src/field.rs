@@ -1,0 +1,273 @@
+//! Sealed fields: where they are in a value, and what they open to.
+
+use std::collections::{BTreeSet, HashMap};
+use std::num::NonZero;
+
+use aes::Aes128;
+use aes::cipher::KeyIvInit;
+use aes_gcm::Aes256Gcm;
+use aes_gcm::aead::{Aead, KeyInit, Payload};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use zeroize::Zeroizing;
+
+use crate::export::parsed;
+use crate::{Export, StoreSecret, endpoint};
+
+const ROUNDS: u32 = 600_000;
+const TAG_BYTES: usize = 16;
+const BLOCK_BYTES: usize = 16;
+
+/// A tenth of a second.
+pub(crate) fn stretched(password: &[u8], salt: &[u8]) -> Zeroizing<[u8; 32]> {
+    let mut key = Zeroizing::new([0; 32]);
+    pbkdf2::pbkdf2_hmac::<Sha256>(password, salt, ROUNDS, &mut *key);
+    key
+}
+
+/// The names of the fields that are sealed in the values of an endpoint. Under the fixed key nothing else tells them.
+fn sealed_in(endpoint: &str) -> &'static [&'static str] {
+    match endpoint {
+        "server" => &["bind_password", "x509_cert", "signing_cert", "signing_key", "client_secret"],
+        "system" => {
+            &["password", "accountID", "apikey", "providerId", "personal_access_token", "id"]
+        }
+        "registry" => &[
+            "password",
+            "auth_token",
+            "gitlab_private_token",
+            "access_key_id",
+            "secret_access_key",
+            "json_key",
+        ],
+        "federation" => &["secret", "ca_cert", "client_key", "client_cert"],
+        "cloud" => &["accid", "acckey"],
+        _ => &[],
+    }
+}
+
+/// `a-NUMBER-SALT-NONCE-BYTES`, as versions from 5.4.7 write it.
+struct Parts {
+    number: u32,
+    salt: [u8; 16],
+    nonce: [u8; 12],
+    bytes: Vec<u8>,
+}
+
+impl Parts {
+    fn parse(text: &str) -> Option<Self> {
+        let parts: Vec<&str> = text.strip_prefix("a-")?.splitn(4, '-').collect();
+        let [number, salt, nonce, bytes] = parts[..] else { return None };
+        Some(Self {
+            number: number.parse().ok()?,
+            salt: hex::decode(salt).ok()?.try_into().ok()?,
+            nonce: hex::decode(nonce).ok()?.try_into().ok()?,
+            bytes: hex::decode(bytes).ok().filter(|bytes| bytes.len() >= TAG_BYTES)?,
+        })
+    }
+}
+
+/// Under what a field is sealed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Seal {
+    /// The key of this number in the store Secret.
+    Key(u32),
+    /// The key that was built into all versions up to 5.4.6.
+    Fixed,
+    /// It should be sealed, and has neither form.
+    Unknown,
+}
+
+/// Why a field gives no secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Shut {
+    /// No Secret at hand has that number.
+    #[error("key {0} is not at hand")]
+    KeyMissing(u32),
+    /// That number is another key here, or the field was changed.
+    #[error("key {0} does not open it")]
+    WrongKey(u32),
+    /// A controller that could not open it sealed it once more.
+    #[error("it opens to a sealed text: it was saved while the store Secret was another")]
+    Wrapped,
+    /// The vendor's own builds have another fixed key than its public source.
+    #[error("it is under the fixed key of the vendor's build, which is not known here")]
+    OtherBuild,
+    /// See [`Seal::Unknown`].
+    #[error("it is not sealed as NeuVector seals")]
+    Malformed,
+}
+
+/// A field that is sealed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Field {
+    /// Whose value has it.
+    pub key: String,
+    /// Where in that, as a JSON pointer.
+    pub pointer: String,
+    /// Under what.
+    pub seal: Seal,
+    text: String,
+}
+
+impl Field {
+    /// Those in one value.
+    #[must_use]
+    pub fn within(key: &str, value: &str) -> Vec<Self> {
+        let (names, mut found) = (sealed_in(endpoint::split(key).0), Vec::new());
+        if names.is_empty() && !value.contains("\"a-") {
+            return found;
+        }
+        let value = parsed(value);
+        let mut left = vec![(String::new(), &value)];
+        while let Some((pointer, value)) = left.pop() {
+            match value {
+                Value::Object(fields) => left.extend(fields.iter().rev().map(|(name, value)| {
+                    (format!("{pointer}/{}", name.replace('~', "~0").replace('/', "~1")), value)
+                })),
+                Value::Array(all) => left.extend(
+                    all.iter().enumerate().rev().map(|(at, one)| (format!("{pointer}/{at}"), one)),
+                ),
+                Value::String(text) if !text.is_empty() => {
+                    let is_named = match pointer.rsplit('/').next().unwrap_or_default() {
+                        "id" => pointer == "/ibmsa_onboard_data/id",
+                        name => names.contains(&name),
+                    };
+                    let seal = match Parts::parse(text) {
+                        Some(parts) => Seal::Key(parts.number),
+                        None if !is_named => continue,
+                        None if under_fixed_key(text).is_some() => Seal::Fixed,
+                        None => Seal::Unknown,
+                    };
+                    found.push(Self { key: key.to_owned(), pointer, seal, text: text.clone() });
+                }
+                _ => {}
+            }
+        }
+        found
+    }
+
+    /// All that an export has.
+    #[must_use]
+    pub fn all(export: &Export) -> Vec<Self> {
+        export.pairs.iter().flat_map(|(key, value)| Self::within(key, value)).collect()
+    }
+}
+
+/// AES-128-CFB under a key of zeros. Nothing says whether that was the key, but that the result is text.
+fn under_fixed_key(text: &str) -> Option<Zeroizing<Vec<u8>>> {
+    let bytes = BASE64_STANDARD.decode(text).ok().filter(|bytes| bytes.len() > BLOCK_BYTES)?;
+    let (start, rest) = bytes.split_at(BLOCK_BYTES);
+    let mut plain = Zeroizing::new(rest.to_vec());
+    let cipher = cfb_mode::Decryptor::<Aes128>::new_from_slices(&[0; BLOCK_BYTES], start).ok()?;
+    cipher.decrypt(&mut plain);
+    Some(plain)
+}
+
+/// The hash of a key, and a field's salt.
+type Source = ([u8; 32], [u8; 16]);
+
+/// Opens fields with the keys of any number of Secrets. Each field has a key of its own, which is costly to derive,
+/// and is remembered.
+#[derive(Default)]
+pub struct Opener {
+    seeds: Vec<(u32, Zeroizing<[u8; 32]>)>,
+    derived: HashMap<Source, Zeroizing<[u8; 32]>>,
+}
+
+impl Opener {
+    /// With the keys of these Secrets.
+    pub fn of<'s>(secrets: impl IntoIterator<Item = &'s StoreSecret>) -> Self {
+        let mut opener = Self::default();
+        opener.use_only(secrets);
+        opener
+    }
+
+    /// From now on with the keys of these.
+    pub fn use_only<'s>(&mut self, secrets: impl IntoIterator<Item = &'s StoreSecret>) {
+        self.seeds.clear();
+        for (number, key) in secrets.into_iter().flat_map(StoreSecret::keys) {
+            let seed = (number, Zeroizing::new(Sha256::digest(key).into()));
+            if !self.seeds.contains(&seed) {
+                self.seeds.push(seed);
+            }
+        }
+    }
+
+    /// Whether it has no key.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.seeds.is_empty()
+    }
+
+    fn sources(&self, parts: &Parts) -> Vec<Source> {
+        let seeds = self.seeds.iter().filter(|(number, _)| *number == parts.number);
+        seeds.map(|(_, seed)| (**seed, parts.salt)).collect()
+    }
+
+    /// Derives the keys of these fields on all processors, and forgets all others.
+    pub fn prepare(&mut self, fields: &[Field]) {
+        let parts = fields.iter().filter_map(|field| Parts::parse(&field.text));
+        let wanted: BTreeSet<Source> = parts.flat_map(|parts| self.sources(&parts)).collect();
+        self.derived.retain(|source, _| wanted.contains(source));
+        let new: Vec<Source> =
+            wanted.into_iter().filter(|source| !self.derived.contains_key(source)).collect();
+        let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let derive = |some: &[Source]| -> Vec<_> {
+            some.iter().map(|source| (*source, stretched(&source.0, &source.1))).collect()
+        };
+        std::thread::scope(|scope| {
+            let shares = new.chunks(new.len().div_ceil(threads).max(1));
+            let running: Vec<_> = shares.map(|some| scope.spawn(move || derive(some))).collect();
+            // What is missing is derived when it is needed.
+            self.derived.extend(running.into_iter().filter_map(|one| one.join().ok()).flatten());
+        });
+    }
+
+    /// The secret in a field.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub fn open(&mut self, field: &Field) -> Result<Zeroizing<String>, Shut> {
+        let plain = match Parts::parse(&field.text) {
+            Some(parts) => self.open_parts(&parts)?,
+            None => under_fixed_key(&field.text).ok_or(Shut::Malformed)?,
+        };
+        let is_text =
+            |text: &&str| text.chars().all(|c| !c.is_control() || c.is_ascii_whitespace());
+        if field.seal == Seal::Fixed && std::str::from_utf8(&plain).ok().filter(is_text).is_none() {
+            return Err(Shut::OtherBuild);
+        }
+        let text = Zeroizing::new(String::from_utf8_lossy(&plain).into_owned());
+        if Parts::parse(&text).is_some() { Err(Shut::Wrapped) } else { Ok(text) }
+    }
+
+    fn open_parts(&mut self, parts: &Parts) -> Result<Zeroizing<Vec<u8>>, Shut> {
+        let (sources, aad) = (self.sources(parts), [&parts.salt[..], &parts.nonce].concat());
+        for source in &sources {
+            let key =
+                self.derived.entry(*source).or_insert_with(|| stretched(&source.0, &source.1));
+            let sealed = Payload { msg: &parts.bytes, aad: &aad };
+            if let Ok(plain) = Aes256Gcm::new((&**key).into()).decrypt(&parts.nonce.into(), sealed)
+            {
+                return Ok(plain.into());
+            }
+        }
+        Err(if sources.is_empty() { Shut::KeyMissing } else { Shut::WrongKey }(parts.number))
+    }
+
+    /// A value with its fields in clear, and those that stay as they are.
+    pub fn opened(&mut self, key: &str, value: &str) -> (Value, Vec<(Field, Shut)>) {
+        let (mut opened, mut shut) = (parsed(value), Vec::new());
+        for field in Field::within(key, value) {
+            match (self.open(&field), opened.pointer_mut(&field.pointer)) {
+                (Ok(text), Some(place)) => *place = text.as_str().into(),
+                (Ok(_), None) => {}
+                (Err(why), _) => shut.push((field, why)),
+            }
+        }
+        (opened, shut)
+    }
+}

@@ -1,0 +1,82 @@
+//! What is around the text of an export: gzip, and the multipart body that the API answers with by default.
+
+use std::borrow::Cow;
+use std::convert::Infallible;
+use std::io::Read;
+
+use flate2::read::MultiGzDecoder;
+use futures::FutureExt;
+use serde_json::Value;
+
+use crate::{BYTES_MAX, Flaw};
+
+/// A multipart body around gzip, saved packed once more.
+const LAYERS_MAX: usize = 4;
+
+/// The text, and why NeuVector would not take the file as it is.
+pub(crate) fn text_of(bytes: &[u8]) -> Result<(String, Option<&'static str>), Flaw> {
+    let (mut bytes, mut layers) = (Cow::Borrowed(bytes), Vec::new());
+    while layers.len() < LAYERS_MAX {
+        let is_packed = bytes.starts_with(&[0x1f, 0x8b]);
+        bytes = match boundary(&bytes) {
+            _ if is_packed => unpacked(&bytes)?.into(),
+            Some(boundary) => first_part(&bytes, boundary)?.into(),
+            None => break,
+        };
+        layers.push(is_packed);
+    }
+    let remark = match layers[..] {
+        [true] => None,
+        [] => Some("it is unpacked, and NeuVector takes only gzip"),
+        _ => Some("it is wrapped, as the API sends it, and NeuVector takes only the gzip within"),
+    };
+    let other = || Flaw::Other("it is neither gzip nor text".to_owned());
+    Ok((proto_types::file_text(&bytes).ok_or_else(other)?, remark))
+}
+
+fn unpacked(bytes: &[u8]) -> Result<Vec<u8>, Flaw> {
+    let mut text = Vec::new();
+    match MultiGzDecoder::new(bytes).take(BYTES_MAX + 1).read_to_end(&mut text) {
+        Ok(length) if length as u64 > BYTES_MAX => Err(Flaw::TooLarge),
+        Ok(_) => Ok(text),
+        Err(error) => Err(Flaw::Damaged(format!("its gzip is cut off or changed ({error})"))),
+    }
+}
+
+/// A saved body has no header that would name it.
+fn boundary(bytes: &[u8]) -> Option<String> {
+    let first =
+        bytes.trim_ascii_start().strip_prefix(b"--")?.split(|byte| *byte == b'\n').next()?;
+    let first = std::str::from_utf8(first).ok()?.trim_end();
+    first.bytes().any(|byte| byte != b'-').then(|| first.to_owned())
+}
+
+fn first_part(bytes: &[u8], boundary: String) -> Result<Vec<u8>, Flaw> {
+    let all = futures::stream::iter([Ok::<_, Infallible>(bytes.to_vec())]);
+    let mut parts = multer::Multipart::new(all, boundary);
+    let part = async { parts.next_field().await.ok()??.bytes().await.ok() };
+    // All of it is there: nothing is waited for.
+    let part = part.now_or_never().flatten();
+    let cut = || Flaw::Damaged("its multipart body is cut off, or was saved as text".to_owned());
+    part.map(Vec::from).ok_or_else(cut)
+}
+
+/// What a text is that begins with no header.
+pub(crate) fn what_else(text: &str) -> Flaw {
+    let json = serde_json::from_str::<Value>(text).unwrap_or_default();
+    Flaw::Other(match json["error"].as_str() {
+        Some(error) if json["code"].is_u64() => {
+            format!("it is NeuVector's answer {:?}", error.chars().take(80).collect::<String>())
+        }
+        _ if text.trim().is_empty() => "it is empty".to_owned(),
+        _ if text.starts_with(crate::endpoint::PREFIX) => {
+            "it has no header, as a file of the controllers' volume: name their directory"
+                .to_owned()
+        }
+        _ if json["kind"] == "Secret" || text.contains("kind: Secret") => {
+            "it is a Secret, which goes behind --keys".to_owned()
+        }
+        _ if text.contains("apiVersion") => "it has objects of Kubernetes".to_owned(),
+        _ => "its first line is not the header of one".to_owned(),
+    })
+}

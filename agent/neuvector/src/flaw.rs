@@ -1,0 +1,51 @@
+//! Why a file is not what it was given as.
+
+use proto_types::Code;
+
+/// No export is read that is longer when it is unpacked. One of 6,000 rules has 5 MB.
+pub const BYTES_MAX: u64 = 512 << 20;
+
+/// What keeps a file from being read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Flaw {
+    /// It is something else.
+    #[error("it is no export of NeuVector: {0}")]
+    Other(String),
+    /// It was one.
+    #[error("it is damaged: {0}")]
+    Damaged(String),
+    /// It is past the limit.
+    #[error("it has more than 512 MiB when it is unpacked, which is more than is read")]
+    TooLarge,
+    /// It should hold keys.
+    #[error("it is no store Secret of NeuVector: {0}")]
+    NoSecret(String),
+}
+
+impl Flaw {
+    /// The stable code of this error.
+    #[must_use]
+    pub const fn code(&self) -> Code {
+        match self {
+            Self::Other(_) => Code::InvalidArgument,
+            Self::Damaged(_) => Code::Damaged,
+            Self::TooLarge => Code::TooLarge,
+            Self::NoSecret(_) => Code::KeyMissing,
+        }
+    }
+
+    /// What to do.
+    #[must_use]
+    pub const fn remedy(&self) -> &'static str {
+        match self {
+            Self::Other(_) | Self::TooLarge => {
+                "give what Settings > Configuration > Export saves, or GET /v1/file/config; or a directory with the \
+                 `.backup` files of the controllers' volume"
+            }
+            Self::Damaged(_) => "take another copy of it, or an earlier export",
+            Self::NoSecret(_) => {
+                "give what `kubectl get secret -n neuvector neuvector-store-secret -o yaml` prints"
+            }
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! Whether two values of a key say the same. Sealed fields count by what they open to, and what a controller changes
+//! by itself does not count.
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::export::{BY_RESOURCE, LEARNED, maker, parsed};
+use crate::{Export, Opener, endpoint, order};
+
+/// One field that differs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Change {
+    /// As `ldap.port`; empty for the whole value.
+    pub field: String,
+    /// Null where it was not there.
+    pub old: Value,
+    /// Null where it is not there.
+    pub new: Value,
+    /// Whether it is sealed, and one side did not open: it may be the same.
+    pub is_unopened: bool,
+}
+
+/// The fields of an endpoint that change with no act of anybody, or with each import.
+fn restless(key: &str) -> &'static [&'static str] {
+    match endpoint::split(key).0 {
+        "user" => &[
+            "pwd_reset_time",
+            "last_login_at",
+            "login_count",
+            "failed_login_count",
+            "block_login_since",
+        ],
+        "policy" => &["match_cntr", "last_match_at"],
+        "admission_control" | "crd" => &["nvDeployStatus"],
+        "group" => &["cap_intcp", "platform_role"],
+        "domain" => &["labels"],
+        _ => &[],
+    }
+}
+
+/// Go writes what is not set in several ways, and versions differ in which fields they have.
+fn is_nothing(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(is) => !is,
+        Value::Number(number) => number.as_u64() == Some(0),
+        Value::String(text) => text.is_empty() || text == "0001-01-01T00:00:00Z",
+        Value::Array(all) => all.is_empty(),
+        Value::Object(fields) => fields.values().all(is_nothing),
+    }
+}
+
+fn walk(field: &str, old: &Value, new: &Value, found: &mut Vec<Change>) {
+    let within = |name: &dyn std::fmt::Display| match field {
+        "" => name.to_string(),
+        _ => format!("{field}.{name}"),
+    };
+    match (old, new) {
+        _ if old == new || is_nothing(old) && is_nothing(new) => {}
+        (Value::Object(was), Value::Object(is)) => {
+            for name in was.keys().chain(is.keys().filter(|name| !was.contains_key(*name))) {
+                walk(&within(name), &old[name], &new[name], found);
+            }
+        }
+        (Value::Array(was), Value::Array(is)) if was.len() == is.len() => {
+            for (at, (old, new)) in was.iter().zip(is).enumerate() {
+                walk(&within(&at), old, new, found);
+            }
+        }
+        _ => found.push(Change {
+            field: field.to_owned(),
+            old: old.clone(),
+            new: new.clone(),
+            is_unopened: false,
+        }),
+    }
+}
+
+/// What differs between two values of a key.
+pub fn changes(key: &str, old: &str, new: &str, opener: &mut Opener) -> Vec<Change> {
+    changes_after(key, [old, new], opener, |_| {})
+}
+
+fn changes_after(
+    key: &str,
+    texts: [&str; 2],
+    opener: &mut Opener,
+    tidy: impl Fn(&mut Value),
+) -> Vec<Change> {
+    let (mut found, mut unopened) = (Vec::new(), Vec::new());
+    if texts[0] == texts[1] {
+        return found;
+    }
+    let [old, new] = texts.map(|text| {
+        let (mut value, shut) = opener.opened(key, text);
+        let names = shut.iter().map(|(field, _)| field.pointer.trim_start_matches('/'));
+        unopened.extend(names.map(|name| name.replace('/', ".")));
+        if let Some(fields) = value.as_object_mut() {
+            fields.retain(|name, _| !restless(key).contains(&name.as_str()));
+        }
+        tidy(&mut value);
+        match value.as_array().filter(|_| order::is_list(key)) {
+            // One change, however many rules moved.
+            Some(heads) => {
+                let ids: Vec<String> = heads.iter().map(|head| head["id"].to_string()).collect();
+                serde_json::json!({ "order": ids.join(" ") })
+            }
+            None => value,
+        }
+    });
+    walk("", &old, &new, &mut found);
+    for change in &mut found {
+        let are_both_set = !is_nothing(&change.old) && !is_nothing(&change.new);
+        change.is_unopened = are_both_set && unopened.contains(&change.field);
+    }
+    found
+}
+
+/// How what a controller has stands to what it was given.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Likeness {
+    /// It says the same.
+    Equal,
+    /// The controller decides what it is, for this reason.
+    Own(&'static str),
+    /// It is not there.
+    Missing,
+    /// These fields differ.
+    Differs(Vec<String>),
+    /// All is the same but for these sealed fields, of which nobody knows.
+    Unopened(Vec<String>),
+}
+
+/// What a controller was given, and what it has.
+#[derive(Clone, Copy)]
+pub struct Side<'e> {
+    /// What it was given.
+    pub wanted: &'e Export,
+    /// What it has.
+    pub found: &'e Export,
+}
+
+const OF_RESOURCE: &str = "a custom resource decides it";
+
+impl<'e> Side<'e> {
+    /// Of a key that `wanted` has.
+    pub fn likeness(self, key: &str, opener: &mut Opener) -> Likeness {
+        let wanted = self.wanted.pairs.get(key).map_or("", String::as_str);
+        let found = self.found.pairs.get(key).map(String::as_str);
+        if found.unwrap_or_default() == wanted {
+            return Likeness::Equal;
+        }
+        let (was, is) = (parsed(wanted), parsed(found.unwrap_or_default()));
+        let is_list = order::is_list(key);
+        let tidy = |value: &mut Value| without_others(value, is_list);
+        let mut changes = changes_after(key, [wanted, found.unwrap_or_default()], opener, tidy);
+        if self.wanted.header.version != self.found.header.version {
+            // A newer one has defaults for what the older one did not know.
+            changes.retain(|change| {
+                let pointer = format!("/{}", change.field.replace('.', "/"));
+                !change.old.is_null() || !was.is_null() && was.pointer(&pointer).is_some()
+            });
+        }
+        let (endpoint, name) = endpoint::split(key);
+        let group = self.wanted.value(&format!("group/{name}"));
+        let is_of_resource = [&was, &is].iter().any(|value| maker(value) == BY_RESOURCE)
+            || endpoint::OF_GROUP.contains(&endpoint) && maker(&group) == BY_RESOURCE;
+        let names = || changes.iter().map(|change| change.field.clone()).collect();
+        match endpoint {
+            _ if changes.is_empty() && (found.is_some() || is_list) => Likeness::Equal,
+            "federation" => Likeness::Own("an import leaves the federation as it is"),
+            "crd" => Likeness::Own(OF_RESOURCE),
+            _ if is_of_resource => Likeness::Own(OF_RESOURCE),
+            "domain" if found.is_none() && was["dummy"] != true => {
+                Likeness::Own("the cluster has no such namespace")
+            }
+            _ if endpoint::of_key(key).is_none() => Likeness::Own("this version has no use for it"),
+            _ if found.is_none() => Likeness::Missing,
+            _ if maker(&was) == LEARNED && changes.iter().all(|change| is_learned(key, change)) => {
+                Likeness::Own("it has learned more")
+            }
+            _ if changes.iter().all(|change| change.is_unopened) => Likeness::Unopened(names()),
+            _ => Likeness::Differs(names()),
+        }
+    }
+
+    /// Keys that the controller has beside what it was given, and that a whole import takes away.
+    pub fn surplus(self) -> impl Iterator<Item = &'e String> {
+        let keys = self.found.pairs.keys().filter(move |key| !self.wanted.pairs.contains_key(*key));
+        keys.filter(move |key| !is_left_by_import(self.wanted, self.found, key))
+    }
+}
+
+/// Takes out what custom resources put into a value; and of a list of rules the learned ones, which come and go.
+fn without_others(value: &mut Value, is_list: bool) {
+    let stays = |one: &Value| maker(one) != BY_RESOURCE && !(is_list && maker(one) == LEARNED);
+    match value {
+        Value::Array(all) => all.retain(stays),
+        Value::Object(fields) => {
+            fields.retain(|name, field| name != "filters_crd" && stays(field));
+            fields.values_mut().for_each(|field| without_others(field, false));
+        }
+        _ => {}
+    }
+}
+
+/// Whether learning makes such a change.
+fn is_learned(key: &str, change: &Change) -> bool {
+    match (endpoint::split(key).0, change.field.as_str()) {
+        ("policy", "ports" | "applications" | "last_modified_at") => true,
+        ("process_profile", "process") => {
+            let now = change.new.as_array().map_or(&[][..], Vec::as_slice);
+            change.old.as_array().into_iter().flatten().all(|process| now.contains(process))
+        }
+        _ => false,
+    }
+}
+
+/// Whether a key of `found` that `wanted` lacks is there after a whole import: it is not purged, or is made again.
+fn is_left_by_import(wanted: &Export, found: &Export, key: &str) -> bool {
+    let Some(of) = endpoint::of_key(key).filter(|of| wanted.header.has(of.section)) else {
+        return true;
+    };
+    let value = found.value(key);
+    let group = match endpoint::OF_GROUP.contains(&of.name) {
+        true => found.value(&format!("group/{}", endpoint::split(key).1)),
+        false => Value::Null,
+    };
+    let is_its_own = |value: &Value| {
+        [LEARNED, BY_RESOURCE].contains(&maker(value))
+            || ["reserved", "predefine"].iter().any(|mark| value[mark] == true)
+    };
+    let is_federated = |value: &Value| maker(value) == crate::export::FEDERATED;
+    ["federation", "crd", "domain"].contains(&of.name)
+        || value.is_null()
+        || order::is_list(key)
+        || is_its_own(&value)
+        || is_its_own(&group)
+        || is_federated(&value)
+            && found.header.exported_from_role != wanted.header.exported_from_role
+}

@@ -1,0 +1,128 @@
+//! The order of rules, which is a key of its own. A rule that its list does not name has no effect.
+
+use std::collections::{BTreeSet, HashMap};
+
+use serde_json::value::RawValue;
+
+use crate::Export;
+use crate::export::{BY_RESOURCE, FEDERATED, maker, parsed};
+
+pub(crate) const NETWORK_RULES: &str = "policy/default/rule/";
+pub(crate) const NETWORK_LIST: &str = "policy/default/ziprules";
+
+/// The key of the list that orders a rule, and the rule's id; none of what is no rule.
+pub(crate) fn list_of(key: &str) -> Option<(String, u64)> {
+    let (folder, id) = key.rsplit_once('/')?;
+    let list = match folder.split('/').collect::<Vec<_>>()[..] {
+        ["policy", policy, "rule"] => format!("policy/{policy}/ziprules"),
+        ["response_rule", policy, "rule"] => format!("response_rule/{policy}/rules"),
+        ["admission_control", policy, "rule", "validate", kind] => {
+            format!("admission_control/{policy}/rules/validate/{kind}")
+        }
+        _ => return None,
+    };
+    Some((list, id.parse().ok()?))
+}
+
+pub(crate) fn is_list(key: &str) -> bool {
+    matches!(
+        key.split('/').collect::<Vec<_>>()[..],
+        ["policy", _, "ziprules"]
+            | ["response_rule", _, "rules"]
+            | ["admission_control", _, "rules", "validate", _]
+    )
+}
+
+/// Whether there are network rules and nothing that puts them in force. Before 3.2.1 the list had another name.
+pub(crate) fn lacks_list(export: &Export) -> bool {
+    let lists = [NETWORK_LIST, "policy/default/rules"];
+    export.below(NETWORK_RULES).next().is_some()
+        && !lists.iter().any(|list| export.pairs.contains_key(*list))
+}
+
+/// One entry of a list.
+#[derive(Debug, Clone)]
+pub(crate) struct Head {
+    pub(crate) id: u64,
+    pub(crate) maker: u64,
+    /// As it was written.
+    text: String,
+}
+
+impl Head {
+    pub(crate) fn renumbered(&self, id: u64) -> Self {
+        let mut value = parsed(&self.text);
+        value["id"] = id.into();
+        Self { id, maker: self.maker, text: value.to_string() }
+    }
+
+    /// Federated rules stand first, then those of custom resources, then all others.
+    const fn rank(&self) -> u8 {
+        match self.maker {
+            FEDERATED => 0,
+            BY_RESOURCE => 1,
+            _ => 2,
+        }
+    }
+}
+
+pub(crate) fn heads(export: &Export, list: &str) -> Vec<Head> {
+    let all = export.pairs.get(list).and_then(|text| serde_json::from_str(text).ok());
+    let head = |text: &RawValue| {
+        let value = parsed(text.get());
+        Some(Head { id: value["id"].as_u64()?, maker: maker(&value), text: text.get().to_owned() })
+    };
+    Vec::<&RawValue>::into_iter(all.unwrap_or_default()).filter_map(head).collect()
+}
+
+pub(crate) fn text(heads: &[Head]) -> String {
+    format!("[{}]", heads.iter().map(|head| &*head.text).collect::<Vec<_>>().join(","))
+}
+
+/// Of the chosen rules, those that `live` lacks or has elsewhere among their neighbours of `past`.
+pub(crate) fn out_of_place(live: &[Head], past: &[Head], chosen: &BTreeSet<u64>) -> BTreeSet<u64> {
+    let places: HashMap<u64, usize> = live.iter().map(|head| head.id).zip(0..).collect();
+    let mut next = usize::MAX;
+    let mut before: Vec<usize> = Vec::with_capacity(past.len());
+    for head in past.iter().rev() {
+        before.push(next);
+        next = places.get(&head.id).filter(|_| !chosen.contains(&head.id)).map_or(next, |at| *at);
+    }
+    let (mut last, mut moved) = (None, BTreeSet::new());
+    for (head, before) in past.iter().zip(before.into_iter().rev()) {
+        let place = places.get(&head.id).copied();
+        // Where its neighbours changed places with each other, the one before it decides.
+        let fits = place > last && (place < Some(before) || Some(before) < last);
+        match chosen.contains(&head.id) && !fits {
+            true => _ = moved.insert(head.id),
+            false => last = place.or(last),
+        }
+    }
+    moved
+}
+
+/// The live list with the rules of `moved` behind those that they followed in the past. All others keep their order.
+pub(crate) fn merged(live: &[Head], past: &[Head], moved: &BTreeSet<u64>) -> Vec<Head> {
+    let staying: Vec<&Head> = live.iter().filter(|head| !moved.contains(&head.id)).collect();
+    let places: HashMap<u64, usize> = staying.iter().map(|head| head.id).zip(0..).collect();
+    // What followed nothing goes before the first that followed it.
+    let mut gap = past.iter().find_map(|head| places.get(&head.id)).copied().unwrap_or(0);
+    let past_higher = [0, 1, 2]
+        .map(|rank| staying.iter().rposition(|head| head.rank() < rank).map_or(0, |at| at + 1));
+    let mut gaps: Vec<Vec<&Head>> = vec![Vec::new(); staying.len() + 1];
+    for head in past {
+        match places.get(&head.id) {
+            Some(place) => gap = place + 1,
+            None if moved.contains(&head.id) => {
+                gaps[gap.max(past_higher[usize::from(head.rank())])].push(head);
+            }
+            None => {}
+        }
+    }
+    let staying = staying.into_iter().map(Some).chain([None]);
+    gaps.into_iter()
+        .zip(staying)
+        .flat_map(|(gap, head)| gap.into_iter().chain(head))
+        .cloned()
+        .collect()
+}

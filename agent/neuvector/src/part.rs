@@ -1,0 +1,290 @@
+//! A part of a past configuration, and the reduced export that puts it into a live one: it purges nothing, and its
+//! lists are the live ones with the part put back in its place.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use serde_json::Value;
+
+use crate::endpoint::{self, OF_GROUP};
+use crate::export::{BY_PEOPLE, BY_RESOURCE, FEDERATED, maker};
+use crate::order::{self, Head, NETWORK_LIST, NETWORK_RULES};
+use crate::{Export, Header, Likeness, Opener, Side, sensor};
+
+/// Rules that people make have lower ids.
+const LEARNED_IDS: u64 = 10_000;
+
+/// Why a key is in a part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// Somebody named it.
+    Chosen,
+    /// It belongs to a group that somebody named.
+    OfGroup,
+    /// Something else in the part needs it, and it is missing.
+    Needed,
+}
+
+/// One key of a part.
+#[derive(Debug, Clone)]
+pub struct Piece {
+    /// In the past.
+    pub key: String,
+    /// Under which it comes back: another one, where a rule's id was given to another rule since.
+    pub target: String,
+    /// Why it is there.
+    pub reason: Reason,
+    /// How the live one stands to it. `place` is a rule's place in its list, `rules` are those of a sensor.
+    pub likeness: Likeness,
+    /// Why no import brings it back.
+    pub obstacle: Option<&'static str>,
+}
+
+/// What is to come back.
+pub struct Part {
+    /// In the order of keys.
+    pub pieces: Vec<Piece>,
+    /// The past, with every piece under its target.
+    pub wanted: Export,
+}
+
+impl Part {
+    /// What `is_chosen` takes, with all that belongs to it and that it needs, but for what `is_excluded` takes.
+    pub fn of(
+        past: &Export,
+        live: &Export,
+        [is_chosen, is_excluded]: [&dyn Fn(&str) -> bool; 2],
+        opener: &mut Opener,
+    ) -> Self {
+        let reasons = reasons(past, live, is_chosen, is_excluded);
+        let targets = targets(past, live, &reasons);
+        let piece = |(key, reason): (String, Reason)| Piece {
+            target: targets.get(&key).unwrap_or(&key).clone(),
+            obstacle: obstacle(&key, past, live),
+            likeness: Likeness::Equal,
+            key,
+            reason,
+        };
+        let pieces = reasons.into_iter().map(piece).collect();
+        let mut part = Self { pieces, wanted: renumbered(past, &targets) };
+        let all = part.likeness(live, opener);
+        part.pieces.iter_mut().zip(all).for_each(|(piece, likeness)| piece.likeness = likeness);
+        part
+    }
+
+    /// How a configuration stands to each piece.
+    pub fn likeness(&self, found: &Export, opener: &mut Opener) -> Vec<Likeness> {
+        let mut misplaced = BTreeSet::new();
+        for (list, ids) in by_list(self.pieces.iter()) {
+            let [live, past] = [found, &self.wanted].map(|of| order::heads(of, &list));
+            let moved = order::out_of_place(&live, &past, &ids);
+            misplaced.extend(moved.into_iter().map(|id| (list.clone(), id)));
+        }
+        let of = |Piece { target, .. }: &Piece| {
+            let lacks_rules =
+                |holder| sensor::put_rules(&mut found.value(holder), &self.wanted, target);
+            let more = match order::list_of(target) {
+                Some(rule) => misplaced.contains(&rule).then_some("place"),
+                None => sensor::holder_of(target).is_some_and(lacks_rules).then_some("rules"),
+            };
+            match (Side { wanted: &self.wanted, found }.likeness(target, opener), more) {
+                (Likeness::Equal, Some(more)) => Likeness::Differs(vec![more.to_owned()]),
+                (Likeness::Differs(fields), Some(more)) => {
+                    Likeness::Differs([fields, vec![more.to_owned()]].concat())
+                }
+                (likeness, _) => likeness,
+            }
+        };
+        self.pieces.iter().map(of).collect()
+    }
+
+    /// The export that writes these pieces into `live`, and nothing else.
+    #[must_use]
+    pub fn reduced(&self, written: &[&Piece], live: &Export) -> Export {
+        let pair = |piece: &&Piece| self.wanted.pairs.get_key_value(&piece.target);
+        let pairs = written.iter().filter_map(pair);
+        let mut pairs: BTreeMap<String, String> =
+            pairs.map(|(key, value)| (key.clone(), value.clone())).collect();
+        for (list, ids) in by_list(written.iter().copied()) {
+            let [now, past] = [live, &self.wanted].map(|of| order::heads(of, &list));
+            let moved = order::out_of_place(&now, &past, &ids);
+            if !moved.is_empty() {
+                pairs.insert(list, order::text(&order::merged(&now, &past, &moved)));
+            }
+        }
+        let mut holders = BTreeMap::new();
+        for Piece { target, .. } in written {
+            let Some(holder) = sensor::holder_of(target) else { continue };
+            let value = holders.entry(holder).or_insert_with(|| live.value(holder));
+            if sensor::put_rules(value, &self.wanted, target) {
+                pairs.insert(holder.to_owned(), value.to_string());
+            }
+        }
+        let exported_from_role = live.header.exported_from_role.clone();
+        let header =
+            Header { sections: Vec::new(), exported_from_role, ..self.wanted.header.clone() };
+        Export { header, pairs, remarks: Vec::new() }
+    }
+
+    /// For each of these pieces that is a rule in force: its place in its list, and the rule that it has to follow.
+    #[must_use]
+    pub fn places(
+        &self,
+        written: &[&Piece],
+        live: &Export,
+    ) -> HashMap<String, (usize, Option<u64>)> {
+        let mut by_id = HashMap::new();
+        for (list, ids) in by_list(written.iter().copied()) {
+            let [now, past] = [live, &self.wanted].map(|of| order::heads(of, &list));
+            let mut last = None;
+            let merged = order::merged(&now, &past, &order::out_of_place(&now, &past, &ids));
+            for (place, head) in merged.into_iter().enumerate() {
+                by_id.insert((list.clone(), head.id), (place, last.replace(head.id)));
+            }
+        }
+        let of = |piece: &&Piece| {
+            Some((piece.target.clone(), *by_id.get(&order::list_of(&piece.target)?)?))
+        };
+        written.iter().filter_map(of).collect()
+    }
+
+    /// Keys of `found` that are in the same list as this piece, and that `before` has not.
+    #[must_use]
+    pub fn new_beside<'e>(piece: &Piece, before: &Export, found: &'e Export) -> Vec<&'e String> {
+        let list = |key: &str| order::list_of(key).map(|(list, _)| list);
+        let new = found.pairs.keys().filter(|key| !before.pairs.contains_key(*key));
+        new.filter(|key| list(key) == list(&piece.target)).collect()
+    }
+}
+
+fn by_list<'p>(pieces: impl Iterator<Item = &'p Piece>) -> BTreeMap<String, BTreeSet<u64>> {
+    let mut lists = BTreeMap::<String, BTreeSet<u64>>::new();
+    for (list, id) in pieces.filter_map(|piece| order::list_of(&piece.target)) {
+        lists.entry(list).or_default().insert(id);
+    }
+    lists
+}
+
+fn obstacle(key: &str, past: &Export, live: &Export) -> Option<&'static str> {
+    let makers = [past, live].map(|of| maker(&of.value(key)));
+    match endpoint::split(key).0 {
+        "federation" => Some("no import writes it: it comes back by the controllers' volume"),
+        name if name == "crd" || makers.contains(&BY_RESOURCE) => {
+            Some("a custom resource decides it: restore that with --to-kubernetes")
+        }
+        _ if makers[0] == FEDERATED && live.header.exported_from_role != "master" => {
+            Some("it is federated, and this cluster is no primary")
+        }
+        _ => endpoint::of_key(key).is_none().then_some("this version has no use for it"),
+    }
+}
+
+/// The groups that a rule names.
+fn groups_of(key: &str, value: &Value) -> Vec<String> {
+    let fields: &[&str] = match endpoint::split(key).0 {
+        "policy" => &["from", "to"],
+        "response_rule" => &["group"],
+        _ => &[],
+    };
+    fields.iter().filter_map(|field| value[field].as_str()).map(str::to_owned).collect()
+}
+
+fn reasons(
+    past: &Export,
+    live: &Export,
+    is_chosen: &dyn Fn(&str) -> bool,
+    is_excluded: &dyn Fn(&str) -> bool,
+) -> BTreeMap<String, Reason> {
+    // Lists are merged, and what nobody set cannot be written.
+    let can_be = |key: &str| {
+        past.pairs.get(key).is_some_and(|value| !value.is_empty())
+            && !order::is_list(key)
+            && sensor::holder_of(key) != Some(key)
+            && !is_excluded(key)
+    };
+    let all = || past.pairs.keys().filter(|key| can_be(key));
+    let lists: BTreeSet<&String> =
+        past.pairs.keys().filter(|key| order::is_list(key) && is_chosen(key)).collect();
+    let is_listed = |key: &str| order::list_of(key).is_some_and(|(list, _)| lists.contains(&list));
+    let chosen = all().filter(|key| is_chosen(key) || is_listed(key));
+    let mut reasons: BTreeMap<String, Reason> =
+        chosen.map(|key| (key.clone(), Reason::Chosen)).collect();
+    let groups: BTreeSet<String> =
+        reasons.keys().filter_map(|key| key.strip_prefix("group/")).map(str::to_owned).collect();
+    for key in all().filter(|_| !groups.is_empty()) {
+        let (endpoint, name) = endpoint::split(key);
+        let is_its = OF_GROUP.contains(&endpoint) && groups.contains(name)
+            || groups_of(key, &past.value(key)).iter().any(|group| groups.contains(group));
+        if is_its && obstacle(key, past, live).is_none() {
+            reasons.entry(key.clone()).or_insert(Reason::OfGroup);
+        }
+    }
+    let mut left: Vec<String> = reasons.keys().cloned().collect();
+    while let Some(key) = left.pop() {
+        let (value, (endpoint, name)) = (past.value(&key), endpoint::split(&key));
+        let mut groups = groups_of(&key, &value);
+        groups.extend(OF_GROUP.contains(&endpoint).then(|| name.to_owned()));
+        groups.retain(|group| !live.pairs.contains_key(&format!("group/{group}")));
+        let of_groups = groups.iter().flat_map(|group| OF_GROUP.map(|of| format!("{of}/{group}")));
+        let role = value["role"].as_str().map(|role| format!("user_role/{role}"));
+        for needed in of_groups.chain(sensor::used_by(&key, &value)).chain(role) {
+            let is_missing = !live.pairs.contains_key(&needed) && !reasons.contains_key(&needed);
+            if is_missing && can_be(&needed) {
+                reasons.insert(needed.clone(), Reason::Needed);
+                left.push(needed);
+            }
+        }
+    }
+    reasons
+}
+
+/// NeuVector gives the id of a deleted network rule to the next one. That one stays, and the old one gets another id:
+/// the one that an earlier restore gave it, or a free one.
+fn targets(
+    past: &Export,
+    live: &Export,
+    reasons: &BTreeMap<String, Reason>,
+) -> BTreeMap<String, String> {
+    let ends = |rule: &Value| format!("{} {}", rule["from"], rule["to"]);
+    let content = |rule: &Value| format!("{} {} {}", ends(rule), rule["ports"], rule["action"]);
+    let is_given_away = |key: &&String| {
+        let [was, is] = [past, live].map(|of| of.value(key));
+        key.starts_with(NETWORK_RULES)
+            && maker(&was) == BY_PEOPLE
+            && !is.is_null()
+            && was["created_at"] != is["created_at"]
+            && ends(&was) != ends(&is)
+    };
+    let given_away: Vec<&String> = reasons.keys().filter(is_given_away).collect();
+    if given_away.is_empty() {
+        return BTreeMap::new();
+    }
+    let newer = live.below(NETWORK_RULES).filter(|key| !past.pairs.contains_key(*key));
+    let mut newer: HashMap<String, String> =
+        newer.map(|key| (content(&live.value(key)), key.clone())).collect();
+    let free = (1..LEARNED_IDS).map(|id| format!("{NETWORK_RULES}{id}"));
+    let mut free = free.filter(|key| [past, live].iter().all(|of| !of.pairs.contains_key(key)));
+    let target = |key: &String| {
+        Some((key.clone(), newer.remove(&content(&past.value(key))).or_else(|| free.next())?))
+    };
+    given_away.into_iter().filter_map(target).collect()
+}
+
+fn renumbered(past: &Export, targets: &BTreeMap<String, String>) -> Export {
+    let (mut wanted, mut ids) = (past.clone(), HashMap::new());
+    for (key, target) in targets {
+        let (Some((_, old)), Some((_, new))) = (order::list_of(key), order::list_of(target)) else {
+            continue;
+        };
+        let mut rule = past.value(key);
+        rule["id"] = new.into();
+        wanted.pairs.remove(key);
+        wanted.pairs.insert(target.clone(), rule.to_string());
+        ids.insert(old, new);
+    }
+    if !ids.is_empty() {
+        let head = |head: Head| ids.get(&head.id).map_or(head.clone(), |id| head.renumbered(*id));
+        let heads: Vec<Head> = order::heads(past, NETWORK_LIST).into_iter().map(head).collect();
+        wanted.pairs.insert(NETWORK_LIST.to_owned(), order::text(&heads));
+    }
+    wanted
+}

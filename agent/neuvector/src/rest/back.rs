@@ -1,0 +1,150 @@
+//! Whether an object is back, as far as the REST API can bring it.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+
+use super::access::ECR;
+use super::profile::{filter, is_preset, is_writable, process};
+use super::rule::containers;
+use super::{Kind, list, origin, text};
+
+/// Whether what a second export shows (opened) is the wanted value, but for what the REST API
+/// cannot keep: times, counters, new ids, what the controller works out itself, and null for empty.
+/// A rule's place is in another key and is not looked at.
+///
+/// # Errors
+/// The fields that differ, like `ldap.port`; never their values.
+pub fn is_back(key: &str, wanted: &Value, found: &Value) -> Result<(), Vec<String>> {
+    let kind = Kind::of(key);
+    let [a, b] = [wanted, found].map(|value| match (kind, value) {
+        (Some(kind), Value::Object(fields)) => bare(&kept(kind, value, fields.clone(), wanted)),
+        _ => bare(value),
+    });
+    let mut fields = Vec::new();
+    compare("", &a, &b, &mut fields);
+    if fields.is_empty() { Ok(()) } else { Err(fields) }
+}
+
+/// What counts of `value`, whose `fields` these are.
+fn kept(kind: Kind<'_>, value: &Value, fields: Map<String, Value>, wanted: &Value) -> Value {
+    let mut kept = Value::Object(fields);
+    kept["cfg_type"] = origin(value).into();
+    let lost: &[&str] = match kind {
+        Kind::Group(_) => &["learned", "cap_intcp", "platform_role"],
+        Kind::Processes(_) => {
+            let entries = list(value, "process").iter();
+            kept["process"] =
+                sorted(entries.map(|entry| json!([process(entry), is_writable(entry)])));
+            &["mode"]
+        }
+        Kind::Files(_) => {
+            // Predefined filters that the backup lacks come with a new group, and only watch.
+            let counts = |entry: &&Value| {
+                !is_preset(entry)
+                    || list(wanted, "filters").iter().any(|one| one["filter"] == entry["filter"])
+            };
+            kept["filters"] = sorted(list(value, "filters").iter().filter(counts).map(filter));
+            &["Mode"]
+        }
+        Kind::FileRule => {
+            for field in ["filters", "filters_crd"] {
+                kept[field] = file_rules(&value[field], &wanted[field]);
+            }
+            &[]
+        }
+        Kind::Sensors { .. } => {
+            kept["sensors"] = sorted(list(value, "sensors").iter().cloned());
+            &[]
+        }
+        Kind::Network(_) => {
+            kept["applications"] = sorted(list(value, "applications").iter().cloned());
+            &[
+                "created_at",
+                "last_modified_at",
+                "last_match_at",
+                "match_cntr",
+                "priority",
+                "from_host",
+                "to_host",
+            ]
+        }
+        Kind::Admission { .. } => {
+            kept["containers"] = containers(value).into();
+            &["id"]
+        }
+        Kind::Response(_) => &[],
+        Kind::Server(_) => {
+            if let Some(oidc) = kept["oidc"].as_object_mut() {
+                oidc.retain(|field, _| !field.ends_with("_endpoint"));
+            }
+            &[]
+        }
+        Kind::Registry(_) => {
+            kept["filters"] = sorted(list(value, "filters").iter().cloned());
+            // The last interval stays stored when there is no schedule any more.
+            if text(value, "schedule") != "periodical" {
+                kept["poll_period"] = Value::Null;
+            }
+            if text(value, "type") == ECR {
+                &["parsed_filters", "registry", "username", "password"]
+            } else {
+                &["parsed_filters"]
+            }
+        }
+    };
+    for field in lost {
+        kept[field] = Value::Null;
+    }
+    kept
+}
+
+/// The entries of a `file_rule`. A predefined filter that is added again has its dots escaped.
+fn file_rules(rules: &Value, wanted: &Value) -> Value {
+    let plain = |index: &String| index.replace('\\', "");
+    let indexes: BTreeSet<_> =
+        wanted.as_object().into_iter().flat_map(Map::keys).map(plain).collect();
+    let rules = rules.as_object().into_iter().flatten();
+    sorted(rules.filter(|(index, rule)| !is_preset(rule) || indexes.contains(&plain(index))).map(
+        |(index, rule)| {
+            json!([plain(index), rule["behavior"], sorted(list(rule, "apps").iter().cloned())])
+        },
+    ))
+}
+
+/// A list whose order means nothing.
+fn sorted(items: impl Iterator<Item = Value>) -> Value {
+    let mut items: Vec<_> = items.collect();
+    items.sort_by_cached_key(Value::to_string);
+    items.into()
+}
+
+/// The value without empty fields; null if nothing is left.
+fn bare(value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let fields: Map<_, _> = fields
+                .iter()
+                .map(|(name, value)| (name.clone(), bare(value)))
+                .filter(|(_, value)| !value.is_null())
+                .collect();
+            if fields.is_empty() { Value::Null } else { fields.into() }
+        }
+        Value::Array(items) if !items.is_empty() => items.iter().map(bare).collect(),
+        Value::String(text) if !text.is_empty() => value.clone(),
+        Value::Number(number) if number.as_u64() != Some(0) => value.clone(),
+        Value::Bool(true) => value.clone(),
+        _ => Value::Null,
+    }
+}
+
+fn compare(path: &str, a: &Value, b: &Value, differing: &mut Vec<String>) {
+    if let (Value::Object(left), Value::Object(right)) = (a, b) {
+        for name in left.keys().chain(right.keys()).collect::<BTreeSet<_>>() {
+            let below = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+            compare(&below, &a[name], &b[name], differing);
+        }
+    } else if a != b {
+        differing.push(if path.is_empty() { "the whole value" } else { path }.to_owned());
+    }
+}

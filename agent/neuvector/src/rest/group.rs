@@ -1,0 +1,89 @@
+//! Groups: those that people define, and the settings of those that NeuVector makes itself.
+
+use serde_json::{Value, json};
+
+use super::{
+    LEARNED, OTHER_MAKER, Object, Refusal, USER_CREATED, Way, flag, has_other_maker, list, number,
+    origin, text, with_texts,
+};
+
+/// The group of all nodes.
+pub(super) const NODES: &str = "nodes";
+
+const MODES: [&str; 3] = ["policy_mode", "profile_mode", "baseline_profile"];
+
+/// The name under which the API sets a group's modes, if it has any.
+pub(super) fn service(group: &str) -> Option<&str> {
+    if group == NODES {
+        return Some(group);
+    }
+    group.strip_prefix("nv.").filter(|service| !service.starts_with("ip."))
+}
+
+pub(super) fn way(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
+    let wanted = object.wanted;
+    if has_other_maker(object) {
+        return Err(OTHER_MAKER);
+    }
+    if object.live.is_some_and(|live| origin(live) != origin(wanted)) {
+        return Err("a group of another origin has its name now");
+    }
+    if origin(wanted) == LEARNED || flag(wanted, "reserved") || name.starts_with("nv.") {
+        return given(object, name);
+    }
+    let mut config = remarks(wanted, name);
+    config["criteria"] = list(wanted, "criteria").into();
+    let mut way = Way::default();
+    way.put(object, "/v1/group", name, config);
+    Ok(way)
+}
+
+/// What can be set on any group.
+fn remarks(group: &Value, name: &str) -> Value {
+    json!({
+        "name": name,
+        "cfg_type": USER_CREATED,
+        "comment": text(group, "comment"),
+        "monitor_metric": flag(group, "monitor_metric"),
+        "group_sess_cur": number(group, "group_sess_cur"),
+        "group_sess_rate": number(group, "group_sess_rate"),
+        "group_band_width": number(group, "group_band_width"),
+    })
+}
+
+fn modes(group: &Value) -> Value {
+    let set: Vec<_> = MODES.into_iter().filter(|mode| !text(group, mode).is_empty()).collect();
+    with_texts(json!({"not_scored": flag(group, "not_scored")}), group, &set)
+}
+
+/// A group whose members NeuVector decides. That of a service can be made ahead of its workloads.
+fn given(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
+    let wanted = object.wanted;
+    let service = service(name).filter(|_| origin(wanted) == LEARNED);
+    let mut way = Way::default();
+    let mut config = modes(wanted);
+    let made = json!({"comment": text(wanted, "comment")});
+    match object.live {
+        None => {
+            let service = service.filter(|service| *service != NODES);
+            let service = service.ok_or("only NeuVector itself makes this group")?;
+            let domain = text(wanted, "domain");
+            config["name"] = service.strip_suffix(&format!(".{domain}")).unwrap_or(service).into();
+            let config = with_texts(config, wanted, &["domain", "comment"]);
+            way.send("POST", "/v1/service", json!({"config": config}));
+        }
+        Some(live) if list(live, "criteria") != list(wanted, "criteria") => {
+            return Err("only NeuVector itself says what is in this group");
+        }
+        Some(live) if modes(live) != config => {
+            config["services"] = json!([service.ok_or("the modes of this group cannot be set")?]);
+            way.send("PATCH", "/v1/service/config", json!({"config": config}));
+        }
+        Some(_) => {}
+    }
+    let config = remarks(wanted, name);
+    if config != remarks(object.live.unwrap_or(&made), name) {
+        way.send("PATCH", format!("/v1/group/{name}"), json!({"config": config}));
+    }
+    Ok(way)
+}

@@ -1,0 +1,171 @@
+//! What hangs on a group: its processes, watched files, and DLP and WAF sensors.
+//!
+//! None of these can be made through the API. The controller makes them with the group.
+
+use serde_json::{Value, json};
+
+use super::group::{NODES, service};
+use super::{
+    CUSTOM_RESOURCE, FEDERATED, LEARNED, Object, Refusal, USER_MADE, Way, flag, list, origin, text,
+    with_texts,
+};
+
+const NOT_OURS: Refusal = "some of its entries belong to a custom resource or to the federation";
+const MODE: &str = "its mode stays that of its group";
+
+/// Whether the API may add or remove an entry of a process profile.
+pub(super) fn is_writable(entry: &Value) -> bool {
+    !matches!(origin(entry), CUSTOM_RESOURCE | FEDERATED)
+}
+
+/// An entry of a process profile as the API takes it, which is all that it keeps of one.
+pub(super) fn process(entry: &Value) -> Value {
+    let updates = json!({"allow_update": flag(entry, "allow_update")});
+    with_texts(updates, entry, &["name", "path", "action"])
+}
+
+/// NeuVector learns paths that it does not take from people.
+fn is_path_taken(path: &str) -> bool {
+    matches!(path, "" | "*")
+        || (path.starts_with('/')
+            && !path.ends_with('/')
+            && !path.contains(['<', '>'])
+            && path.matches('*').count() <= 1)
+}
+
+pub(super) fn processes(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
+    let (wanted, live) = (object.wanted, object.live.unwrap_or(&Value::Null));
+    let [(ours, fixed), (there, live_fixed)] = [wanted, live].map(|profile| {
+        list(profile, "process").iter().partition::<Vec<_>, _>(|entry| is_writable(entry))
+    });
+    if !fixed.into_iter().map(process).eq(live_fixed.into_iter().map(process)) {
+        return Err(NOT_OURS);
+    }
+    let is_alike = |a: &Value, b: &Value| a["name"] == b["name"] && a["path"] == b["path"];
+    let is_there = |entry: &Value| {
+        there.iter().any(|other| {
+            is_alike(entry, other)
+                && process(entry) == process(other)
+                && (origin(entry) != USER_MADE || origin(other) == USER_MADE)
+        })
+    };
+    let change: Vec<_> = ours.iter().copied().filter(|entry| !is_there(entry)).collect();
+    let delete: Vec<_> = there
+        .iter()
+        .filter(|other| !ours.iter().any(|entry| is_alike(entry, other)))
+        .map(|other| process(other))
+        .collect();
+    if !change.iter().all(|entry| is_path_taken(text(entry, "path"))) {
+        return Err("the REST API does not take the path of one of its processes");
+    }
+
+    let mut way = Way::default();
+    if change.iter().any(|entry| origin(entry) != USER_MADE) {
+        way.differs.push("processes that were learned come back as made by a user");
+    }
+    if object.live.is_some() && text(wanted, "mode") != text(live, "mode") {
+        way.differs.push(MODE);
+    }
+    let switches = ["alert_disabled", "hash_enabled"];
+    // Setting the modes of a group sets the baseline too, so the live one may be out of date.
+    let has_baseline = service(group).is_some() && !text(wanted, "baseline").is_empty();
+    if change.is_empty()
+        && delete.is_empty()
+        && !has_baseline
+        && switches.iter().all(|switch| flag(wanted, switch) == flag(live, switch))
+    {
+        return Ok(way);
+    }
+    let mut config = json!({
+        "group": group,
+        "process_change_list": change.into_iter().map(process).collect::<Vec<_>>(),
+        "process_delete_list": delete,
+    });
+    for switch in switches {
+        config[switch] = flag(wanted, switch).into();
+    }
+    if has_baseline {
+        config["baseline"] = text(wanted, "baseline").into();
+    }
+    way.send(
+        "PATCH",
+        format!("/v1/process_profile/{group}"),
+        json!({"process_profile_config": config}),
+    );
+    Ok(way)
+}
+
+/// What the API keeps of a file filter, but for its applications.
+pub(super) fn filter(entry: &Value) -> Value {
+    with_texts(json!({"recursive": flag(entry, "recursive")}), entry, &["filter", "behavior"])
+}
+
+/// Whether a file filter, or its entry in `file_rule`, is one that NeuVector gives a learned group.
+pub(super) fn is_preset(entry: &Value) -> bool {
+    !flag(entry, "customer_add")
+}
+
+/// The filters of people are all removed and added again in one call, since their applications are
+/// under `file_rule`, of which the live value is not known here.
+pub(super) fn files(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
+    let (wanted, live) = (object.wanted, object.live.unwrap_or(&Value::Null));
+    let fixed = |profile| list(profile, "filters_crd").iter().map(filter);
+    if !fixed(wanted).eq(fixed(live)) {
+        return Err(NOT_OURS);
+    }
+    let gets_presets = object.live.is_none() && origin(wanted) == LEARNED;
+    let has = |profile: &Value, entry: &Value| {
+        list(profile, "filters")
+            .iter()
+            .any(|other| is_preset(other) && filter(other) == filter(entry))
+    };
+    let mut way = Way::default();
+    let mut add = Vec::new();
+    for entry in list(wanted, "filters") {
+        let mut config = filter(entry);
+        if !is_preset(entry) {
+            let index = format!("{}/{}", text(entry, "path"), text(entry, "regex"));
+            let rule = object.file_rule.and_then(|rules| rules["filters"].get(&index));
+            let rule = rule.ok_or("the backup lacks the file rule of one of its filters")?;
+            config["applications"] = list(rule, "apps").into();
+        } else if gets_presets || has(live, entry) {
+            continue;
+        } else if way.differs.is_empty() {
+            way.differs.push("predefined filters that are gone come back as made by a user");
+        }
+        add.push(config);
+    }
+    let unwanted =
+        list(live, "filters").iter().filter(|other| !is_preset(other) || !has(wanted, other));
+    let mut delete: Vec<_> =
+        unwanted.chain(&add).map(|entry| json!({"filter": entry["filter"]})).collect();
+    delete.sort_by_cached_key(Value::to_string);
+    delete.dedup();
+
+    if gets_presets {
+        way.differs.push("it has the predefined filters of a new group");
+    }
+    if object.live.is_some() && text(wanted, "Mode") != text(live, "Mode") {
+        way.differs.push(MODE);
+    }
+    if delete.is_empty() {
+        return Ok(way);
+    }
+    if group == NODES || group.starts_with("nv.ip.") {
+        return Err("the REST API sets file filters only for groups of containers");
+    }
+    let config = json!({"delete_filters": delete, "add_filters": add});
+    way.send("PATCH", format!("/v1/file_monitor/{group}"), json!({"config": config}));
+    Ok(way)
+}
+
+pub(super) fn sensors(object: &Object<'_>, family: &str, group: &str) -> Way {
+    let (status, sensors) = (flag(object.wanted, "status"), list(object.wanted, "sensors"));
+    let mut way = Way::default();
+    let is_as_new = status && sensors.is_empty();
+    if object.live.is_some() || !is_as_new {
+        let config = json!({"name": group, "status": status, "replace": sensors});
+        way.send("PATCH", format!("/v1/{family}/group/{group}"), json!({"config": config}));
+    }
+    way
+}

@@ -1,0 +1,150 @@
+//! Network, admission and response rules.
+
+use serde_json::{Value, json};
+
+use super::{
+    Object, Refusal, USER_CREATED, USER_MADE, Way, flag, list, number, origin, text, with_texts,
+};
+
+/// The API's name for an application that an export has as a number.
+fn application(number: &Value) -> Option<&'static str> {
+    Some(match number.as_u64()? {
+        1001 => "HTTP",
+        1002 => "SSL",
+        1003 => "SSH",
+        1004 => "DNS",
+        1005 => "DHCP",
+        1006 => "NTP",
+        1007 => "TFTP",
+        1008 => "Echo",
+        1009 => "RTSP",
+        1010 => "SIP",
+        2001 => "MySQL",
+        2002 => "Redis",
+        2003 => "ZooKeeper",
+        2004 => "Cassandra",
+        2005 => "MongoDB",
+        2006 => "PostgreSQL",
+        2007 => "Kafka",
+        2008 => "Couchbase",
+        2009 => "Wordpress",
+        2010 => "ActiveMQ",
+        2011 => "CouchDB",
+        2012 => "ElasticSearch",
+        2013 => "Memcached",
+        2014 => "RabbitMQ",
+        2015 => "Radius",
+        2016 => "VoltDB",
+        2017 => "Consul",
+        2018 => "Syslog",
+        2019 => "etcd",
+        2020 => "Spark",
+        2021 => "Apache",
+        2022 => "nginx",
+        2023 => "Jetty",
+        2026 => "Oracle",
+        2027 => "MSSQL",
+        2028 => "GRPC",
+        _ => return None,
+    })
+}
+
+/// To the API, "after 0" is the first place.
+fn place(object: &Object<'_>) -> u64 {
+    object.after.unwrap_or(0)
+}
+
+pub(super) fn network(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
+    let wanted = object.wanted;
+    if origin(wanted) != USER_MADE || object.live.is_some_and(|live| origin(live) != USER_MADE) {
+        return Err("the REST API does not write learned rules");
+    }
+    // Leaving one out could leave none, and a rule without applications is for all of them.
+    let names: Option<Vec<_>> = list(wanted, "applications").iter().map(application).collect();
+    let rule = json!({
+        "id": id,
+        "cfg_type": USER_CREATED,
+        "applications": names.ok_or("it is for an application whose name is not known here")?,
+        "disable": flag(wanted, "Disable"),
+    });
+    let rule = with_texts(rule, wanted, &["comment", "from", "to", "ports", "action"]);
+    let (path, after) = ("/v1/policy/rule", place(object));
+    let mut way = Way::default();
+    if object.live.is_some() {
+        way.send("PATCH", format!("{path}/{id}"), json!({"config": rule}));
+        way.send("PATCH", path, json!({"move": {"id": id, "after": after}}));
+    } else {
+        way.send("PATCH", path, json!({"insert": {"after": after, "rules": [rule]}}));
+    }
+    Ok(way)
+}
+
+/// The kinds of container that an admission rule looks at; with no bit set, the ordinary ones.
+pub(super) fn containers(rule: &Value) -> Vec<&'static str> {
+    let bits = number(rule, "containers").max(1);
+    let kinds = [(1, "containers"), (2, "init_containers"), (4, "ephemeral_containers")];
+    kinds.into_iter().filter(|(bit, _)| bits & bit != 0).map(|(_, name)| name).collect()
+}
+
+pub(super) fn admission(object: &Object<'_>, list_name: &str, id: u32) -> Result<Way, Refusal> {
+    let wanted = object.wanted;
+    let mut config = json!({
+        "id": id,
+        "cfg_type": USER_CREATED,
+        "rule_type": list_name,
+        "disable": flag(wanted, "disable"),
+    });
+    if flag(wanted, "critical") {
+        let is_same = |live: &Value| {
+            text(live, "comment") == text(wanted, "comment")
+                && list(live, "criteria") == list(wanted, "criteria")
+        };
+        if !object.live.is_some_and(is_same) {
+            return Err("it is built in, and the REST API can only switch it on and off");
+        }
+    } else {
+        config = with_texts(config, wanted, &["category", "comment"]);
+        config["criteria"] = list(wanted, "criteria").into();
+        config["containers"] = containers(wanted).into();
+        // An exception is refused if it has the field at all.
+        if list_name == "deny" {
+            config["rule_mode"] = text(wanted, "rule_mode").into();
+        }
+    }
+    let mut way = Way { has_new_id: object.live.is_none(), ..Way::default() };
+    if way.has_new_id {
+        config["id"] = 0.into();
+        way.differs.push("it comes back under a new id, last");
+    }
+    let method = if way.has_new_id { "POST" } else { "PATCH" };
+    way.send(method, "/v1/admission/rule", json!({"config": config}));
+    Ok(way)
+}
+
+pub(super) fn response(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
+    let wanted = object.wanted;
+    let rule = json!({
+        "id": id,
+        "cfg_type": USER_CREATED,
+        "actions": list(wanted, "actions"),
+        "webhooks": list(wanted, "webhooks"),
+        "disable": flag(wanted, "disable"),
+    });
+    let mut rule = with_texts(rule, wanted, &["event", "comment", "group"]);
+    let conditions = list(wanted, "conditions");
+    if !conditions.is_empty() {
+        rule["conditions"] = conditions.into();
+    } else if !object.live.is_some_and(|live| list(live, "conditions").is_empty()) {
+        return Err("the REST API does not take a response rule without conditions");
+    }
+    let path = "/v1/response/rule";
+    let mut way = Way::default();
+    if object.live.is_some() {
+        // There is no move, and a rule that was deleted to be put elsewhere might be refused there.
+        way.differs.push("it keeps the place that it has now");
+        way.send("PATCH", format!("{path}/{id}"), json!({"config": rule}));
+    } else {
+        way.send("PATCH", path, json!({"insert": {"after": place(object), "rules": [rule]}}));
+    }
+    Ok(way)
+}

@@ -1,0 +1,50 @@
+//! Sensors of DLP and WAF. A sensor names its rules, and the rules of all sensors are in one more.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::{Export, endpoint};
+
+/// The key that holds the rules of a sensor; none of what is no sensor.
+pub(crate) fn holder_of(key: &str) -> Option<&'static str> {
+    match endpoint::split(key).0 {
+        "dlp_rule" => Some("dlp_rule/sensor.dlpdfltnv"),
+        "waf_rule" => Some("waf_rule/sensor.wafdfltnv"),
+        _ => None,
+    }
+}
+
+/// The keys of the sensors that a group uses.
+pub(crate) fn used_by(key: &str, value: &Value) -> Vec<String> {
+    let folder = match endpoint::split(key).0 {
+        "dlp_group" => "dlp_rule",
+        "waf_group" => "waf_rule",
+        _ => return Vec::new(),
+    };
+    let names = value["sensors"].as_array().into_iter().flatten();
+    names.filter_map(|sensor| Some(format!("{folder}/{}", sensor["name"].as_str()?))).collect()
+}
+
+/// Gives `holder` the rules that a sensor had in the past, and says whether that changed it. Rules keep the ids that
+/// they have now; one whose id was given away gets the next.
+pub(crate) fn put_rules(holder: &mut Value, past: &Export, sensor: &str) -> bool {
+    let before = past.value(holder_of(sensor).unwrap_or_default());
+    let (names, mut is_changed) = (past.value(sensor)["rule_list_names"].take(), false);
+    for name in names.as_object().into_iter().flat_map(|names| names.keys()) {
+        let mut rule = before["rule_list"][name].clone();
+        if !rule.is_object() || !holder.is_object() {
+            continue;
+        }
+        if !holder["rule_list"].is_object() {
+            holder["rule_list"] = Value::Object(serde_json::Map::new());
+        }
+        let Some(rules) = holder["rule_list"].as_object_mut() else { continue };
+        let ids: BTreeSet<u64> = rules.values().filter_map(|rule| rule["id"].as_u64()).collect();
+        let mut from = rule["id"].as_u64().unwrap_or(0)..u64::MAX;
+        let free = || from.find(|id| !ids.contains(id));
+        rule["id"] = rules.get(name).and_then(|now| now["id"].as_u64()).or_else(free).into();
+        is_changed |= rules.insert(name.clone(), rule.clone()) != Some(rule);
+    }
+    is_changed
+}

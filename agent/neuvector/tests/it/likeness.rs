@@ -1,0 +1,80 @@
+use agent_neuvector::{Export, Likeness, Opener, Side};
+use serde_json::{Value, json};
+
+use crate::{change, example};
+
+type Change = fn(&mut Value);
+
+#[test]
+fn a_second_export_is_equal_but_for_what_the_controller_decides() {
+    let differs = |field: &str| Some(Likeness::Differs(vec![field.to_owned()]));
+    // None: the controller's own.
+    let rows: [(&str, Change, Option<Likeness>); 13] = [
+        ("user/admin", |user| user["login_count"] = 9.into(), Some(Likeness::Equal)),
+        ("user/admin", |user| user["role"] = "reader".into(), differs("role")),
+        ("group/quay-db", |group| *group = Value::Null, Some(Likeness::Missing)),
+        ("group/quay-db", |group| group["creater_domains"] = json!([]), Some(Likeness::Equal)),
+        ("group/quay-db", |group| group["cfg_type"] = 3.into(), None),
+        // People set the mode of what is learned.
+        ("group/nodes", |group| group["policy_mode"] = "Protect".into(), differs("policy_mode")),
+        ("process_profile/nodes", |profile| profile["process"] = json!([{"name": "sh"}]), None),
+        (
+            "process_profile/quay-db",
+            |profile| profile["process"] = json!([{"name": "sh"}]),
+            differs("process"),
+        ),
+        (
+            "policy/default/ziprules",
+            |heads| heads.as_array_mut().unwrap().swap(0, 1),
+            differs("order"),
+        ),
+        (
+            "policy/default/ziprules",
+            |heads| heads.as_array_mut().unwrap().push(json!({"id": 10_001, "cfg_type": 1})),
+            Some(Likeness::Equal),
+        ),
+        ("domain/default", |domain| *domain = Value::Null, None),
+        (
+            "server/ldap1",
+            |server| server["ldap"]["bind_password"] = "".into(),
+            differs("ldap.bind_password"),
+        ),
+        (
+            "server/ldap1",
+            |server| {
+                server["ldap"]["bind_password"] =
+                    format!("a-2-{0}-{1}-{0}", "0".repeat(32), "0".repeat(24)).into()
+            },
+            Some(Likeness::Unopened(vec!["ldap.bind_password".to_owned()])),
+        ),
+    ];
+    for (place, (key, how, expected)) in rows.into_iter().enumerate() {
+        let (wanted, mut found) = (example(), example());
+        change(&mut found, key, how);
+        let likeness =
+            Side { wanted: &wanted, found: &found }.likeness(key, &mut Opener::default());
+        assert_eq!(
+            Some(likeness).filter(|of| !matches!(of, Likeness::Own(_))),
+            expected,
+            "{place}: {key}"
+        );
+    }
+}
+
+#[test]
+fn a_whole_import_leaves_what_was_learned_and_other_sections() {
+    let (mut wanted, mut found) = (example(), example());
+    for (key, value) in [
+        ("group/nv.shop", json!({"cfg_type": 1})),
+        ("file_rule/nv.shop", json!({})),
+        ("group/mine", json!({"cfg_type": 2})),
+        ("user/mine", json!({})),
+    ] {
+        change(&mut found, key, |new| *new = value);
+    }
+    let surplus =
+        |wanted: &Export| Side { wanted, found: &found }.surplus().cloned().collect::<Vec<_>>();
+    assert_eq!(surplus(&wanted), ["group/mine", "user/mine"]);
+    wanted.header.sections = vec!["policy".to_owned()];
+    assert_eq!(surplus(&wanted), ["group/mine"]);
+}

@@ -1,0 +1,182 @@
+//! A running controller, and the handles that a test has on it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use serde_json::{Value, json};
+
+use crate::auth::{self, Caller};
+use crate::listen::{Handler, Ports};
+use crate::start::{Fault, Identity, Keys, Start};
+use crate::store::Store;
+use crate::wire::reply;
+use crate::{file, import, routes, seal};
+
+/// A stand-in for one NeuVector controller. Dropping it closes its ports.
+pub struct Controller {
+    store: Arc<Mutex<Store>>,
+    identity: Identity,
+    ports: Mutex<Ports>,
+}
+
+impl Controller {
+    /// Starts a controller. Its ports are open on return.
+    ///
+    /// # Panics
+    ///
+    /// If the address is not of the loopback or is in use, or if identity, keys or export are
+    /// unusable.
+    pub async fn start(start: Start) -> Self {
+        assert!(start.ip.is_loopback(), "a counterpart listens on the loopback only");
+        let identity = start.identity.clone();
+        let store = tokio::task::spawn_blocking(|| Store::new(start)).await.expect("a valid start");
+        let controller = Self { store: Arc::new(store.into()), identity, ports: Mutex::default() };
+        controller.listen().await;
+        controller
+    }
+
+    /// Stops it. Listeners and connections are closed on return.
+    pub async fn stop(self) {
+        self.ports().close().await;
+    }
+
+    /// A rolling restart: the pairs survive, sessions and events do not. The webhook ports stay
+    /// down if the Secret no longer has the key that was current at the first start.
+    pub async fn restart(&self) {
+        self.ports().close().await;
+        *self.ports.lock().expect("the ports") = Ports::default();
+        {
+            let mut store = self.store();
+            store.sessions.clear();
+            store.unused_tokens.clear();
+            store.events.clear();
+        }
+        self.listen().await;
+    }
+
+    /// The Secret has changed. Without a usable current key it seals with the old one.
+    pub fn set_keys(&self, keys: Keys) {
+        let mut store = self.store();
+        if seal::usable(&keys) {
+            store.sealer.keys = keys.clone();
+        }
+        store.secret = keys;
+    }
+
+    /// All full keys with their value lines. Keys that an export shows as blank are not here.
+    pub fn pairs(&self) -> BTreeMap<String, String> {
+        self.store().kv.0.clone()
+    }
+
+    /// Sets the value line of a full key.
+    pub fn put(&self, key: &str, value: &str) {
+        self.store().kv.0.insert(key.to_owned(), value.to_owned());
+    }
+
+    /// Removes a full key.
+    pub fn remove(&self, key: &str) {
+        self.store().kv.0.remove(key);
+    }
+
+    /// A text as a field sealed with the current key.
+    pub fn seal(&self, text: &str) -> String {
+        self.store().sealer.seal(text)
+    }
+
+    /// Stores an API key that lasts a year, and returns it as `name:secret`.
+    pub fn add_api_key(&self, name: &str, role: &str) -> String {
+        let key = json!({"apikey_name": name, "role": role, "expiration_type": "oneyear"});
+        let secret = auth::create_key(&mut self.store().kv, &key, "admin").ok();
+        format!("{name}:{}", secret.expect("the key has a name"))
+    }
+
+    /// Writes the files of the persistent volume into a directory.
+    pub fn write_volume(&self, dir: &Path) {
+        file::write_volume(&self.store(), dir).expect("the volume can be written");
+    }
+
+    /// Logs `admin` in without touching the pairs, and returns the token.
+    pub fn add_session(&self) -> String {
+        let (mut store, token) = (self.store(), auth::token());
+        let role = if store.kv.fed_role() == "master" { "fedAdmin" } else { "admin" };
+        auth::open_session(&mut store, &token, Caller::new("admin", role));
+        token
+    }
+
+    /// Whether this token is still logged in.
+    pub fn has_session(&self, token: &str) -> bool {
+        self.store().sessions.contains_key(token)
+    }
+
+    /// How many sessions there are.
+    pub fn sessions(&self) -> usize {
+        self.store().sessions.len()
+    }
+
+    /// All requests to the REST port in their order, each as `METHOD /path?query`.
+    pub fn requests(&self) -> Vec<String> {
+        self.store().requests.clone()
+    }
+
+    /// For each import of a configuration that was answered with 206, the sections of its header.
+    pub fn imports(&self) -> Vec<Vec<String>> {
+        self.store().imports.clone()
+    }
+
+    /// Ends the running import now. Otherwise it ends with its first poll, or after three seconds.
+    pub fn finish_import(&self) {
+        import::finish(&mut self.store());
+    }
+
+    /// Makes something go wrong. The faults of an import can be combined.
+    pub fn fault(&self, fault: Fault) {
+        let mut store = self.store();
+        match fault {
+            Fault::MissedLocks { endpoints, times, wait } => {
+                store.missed_locks = std::iter::repeat_n((endpoints, wait), times as usize);
+            }
+            Fault::ImportFailsAfter { pairs } => store.next_import.fails_after = Some(pairs),
+            Fault::ImportSkips { endpoint } => store.next_import.skips.push(endpoint),
+            Fault::NoResponse { polls } => store.next_import.silent_polls = polls,
+            Fault::EulaBroken(broken) => store.eula_broken = broken,
+        }
+    }
+
+    async fn listen(&self) {
+        let (ports, store, ip) = (self.ports(), self.store.clone(), self.store().ip);
+        if self.store().certificates_open() {
+            let nothing: Handler = Arc::new(|_| reply(404, &Value::Null));
+            for port in [20443, 30443] {
+                ports.open((ip, port), Some(&Identity::new()), nothing.clone()).await;
+            }
+        }
+        let rest: Handler = Arc::new(move |request| routes::answer(&mut lock(&store), request));
+        ports.open((ip, 10443), Some(&self.identity), rest).await;
+        let health: Handler = Arc::new(|request| match request.head.uri.path() {
+            "/ready" | "/healthz" => reply(200, &json!({})),
+            _ => reply(404, &Value::Null),
+        });
+        ports.open((ip, 18500), None, health).await;
+    }
+
+    fn ports(&self) -> Ports {
+        self.ports.lock().expect("the ports").clone()
+    }
+
+    fn store(&self) -> MutexGuard<'_, Store> {
+        lock(&self.store)
+    }
+}
+
+impl Drop for Controller {
+    fn drop(&mut self) {
+        self.ports().ending.cancel();
+    }
+}
+
+fn lock(store: &Mutex<Store>) -> MutexGuard<'_, Store> {
+    let mut store = store.lock().expect("no request has panicked");
+    import::catch_up(&mut store);
+    store
+}

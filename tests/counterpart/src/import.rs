@@ -1,0 +1,231 @@
+//! Imports: accepted at once, carried out during the first poll, reported by the next.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::auth::{self, Caller};
+use crate::kv::{Kv, NEVER, ROOT, fill, items, now};
+use crate::store::Store;
+use crate::wire::{Answer, Reply, Request, error, refuse, reply};
+use crate::{file, seal};
+
+/// How long a poll of a running import is held.
+const HOLD: Duration = Duration::from_millis(50);
+/// After how long an import that nobody polls ends all the same.
+const UNATTENDED: Duration = Duration::from_secs(3);
+const ONGOING: &str = "Another import is ongoing";
+
+/// What goes wrong in one import.
+#[derive(Default)]
+pub(crate) struct Mishaps {
+    pub(crate) fails_after: Option<usize>,
+    pub(crate) skips: Vec<String>,
+    pub(crate) silent_polls: u32,
+}
+
+/// What an import has yet to do.
+pub(crate) enum Work {
+    Config { header: Value, pairs: Vec<(String, String)> },
+    Yaml(fn(&mut Kv, &Value) -> Result<(), Reply>, Value),
+    Refused(&'static str),
+}
+
+/// One import.
+pub(crate) struct Task {
+    work: Option<Work>,
+    mishaps: Mishaps,
+    caller: Caller,
+    /// The temporary token, which an import of YAML never gives out.
+    token: String,
+    touched: Instant,
+    /// What a poll is told.
+    data: Value,
+}
+
+impl Task {
+    pub(crate) fn running(&self) -> bool {
+        self.work.is_some()
+    }
+
+    fn refuse(&self, status: u16, code: u8, message: &str) -> Reply {
+        let mut body = error(code, message);
+        body["import_task_data"] = json!({"data": self.data});
+        reply(status, &body)
+    }
+}
+
+/// Reads the file of `POST /v1/file/config` and decides whether this cluster may take it.
+pub(crate) fn read(store: &mut Store, request: &Request) -> Result<Work, Reply> {
+    let gunzip = |bytes| file::gunzip(bytes).ok_or_else(Reply::default);
+    let text = match request.header("content-type") {
+        "" => return Err(refuse(500, 18, "mime: no media type")),
+        form if form.starts_with("multipart/") => {
+            request.upload.as_deref().map_or(Ok(String::new()), gunzip)?
+        }
+        // A plain body loses its blank lines, and thereby the pairing of those after them.
+        _ => gunzip(&request.body)?.split_inclusive('\n').filter(|line| *line != "\n").collect(),
+    };
+    let (header, lines) = text.split_once('\n').unwrap_or_default();
+    let header: Value = serde_json::from_str(header).unwrap_or_default();
+    store.imports.push(file::sections(&header));
+    let here = store.kv.fed_role();
+    Ok(match (here.as_str(), header["exported_from_role"].as_str().unwrap_or(&here)) {
+        _ if !header.is_object() => Work::Refused("Invalid file format"),
+        ("", "joint") if request.header("x-as-standalone") != "true" => {
+            Work::Refused("a file of a managed cluster is imported here only as standalone")
+        }
+        (here, there) if !here.is_empty() && here != there => {
+            Work::Refused("File is from an incompatible federal-role cluster")
+        }
+        _ => Work::Config { pairs: file::pairs(lines), header },
+    })
+}
+
+/// Accepts an import, unless another one is making progress.
+pub(crate) fn start(
+    store: &mut Store,
+    request: &Request,
+    caller: &Caller,
+    read: impl FnOnce(&mut Store, &Request) -> Result<Work, Reply>,
+) -> Answer {
+    let busy = |task: &&Task| task.running() && task.mishaps.silent_polls == 0;
+    if let Some(task) = store.task.as_ref().filter(busy) {
+        return Err(task.refuse(409, 18, ONGOING));
+    }
+    let work = read(store, request)?;
+    let mut data = json!({"tid": hex::encode(seal::random::<16>()), "ctrler_id": store.id,
+        "last_update_time": now(), "percentage": 3, "status": "preparing",
+        "triggered_by": caller.name, "fail_to_decrypt_key_fields": null});
+    let mut first = json!({"data": data});
+    let token = auth::token();
+    if !matches!(work, Work::Yaml(..)) {
+        first["data"]["temp_token"] = json!(token);
+        store.unused_tokens.insert(token.clone(), Caller { temporary: true, ..caller.clone() });
+    }
+    data["status"] = json!("importing");
+    data["percentage"] = json!(if matches!(work, Work::Refused(_)) { 3 } else { 4 });
+    let (mishaps, caller) = (std::mem::take(&mut store.next_import), caller.clone());
+    store.task =
+        Some(Task { work: Some(work), mishaps, caller, token, touched: Instant::now(), data });
+    Ok(reply(206, &first))
+}
+
+/// Answers a request with `X-Transaction-ID`.
+pub(crate) fn poll(store: &mut Store, request: &Request, caller: &Caller) -> Answer {
+    let idle = "Import is not running now";
+    let task = store.task.as_mut().ok_or_else(|| refuse(410, 6, idle))?;
+    if task.data["tid"] != request.header("x-transaction-id") {
+        return Err(task.refuse(410, 6, if task.running() { ONGOING } else { idle }));
+    }
+    let mut body = json!({"data": task.data});
+    if task.running() && task.mishaps.silent_polls > 0 {
+        task.mishaps.silent_polls -= 1;
+        task.touched = Instant::now();
+        body["data"]["status"] = json!("no_response");
+    } else if task.running() {
+        finish(store);
+        return Ok(Reply { hold: HOLD, ..reply(206, &body) });
+    } else if task.data["status"] != "done" {
+        return Err(task.refuse(500, 18, crate::kv::text(&task.data["status"])));
+    } else if caller.temporary {
+        auth::end_session(store, request.header("x-auth-token"));
+    }
+    Ok(reply(200, &body))
+}
+
+/// Ends an import that has been left alone for long enough.
+pub(crate) fn catch_up(store: &mut Store) {
+    let due = |task: &Task| task.mishaps.silent_polls == 0 && task.touched.elapsed() > UNATTENDED;
+    if store.task.as_ref().is_some_and(due) {
+        finish(store);
+    }
+}
+
+/// Carries out the running import, if there is one.
+pub(crate) fn finish(store: &mut Store) {
+    let Some(mut task) = store.task.take_if(|task| task.running()) else { return };
+    let logs_out = matches!(task.work, Some(Work::Config { .. }));
+    let outcome = match task.work.take().expect("it is running") {
+        Work::Config { header, pairs } => apply(store, &mut task, &header, &pairs),
+        Work::Yaml(apply, document) => {
+            apply(&mut store.kv, &document).map_err(|_| "Invalid security rule(s)")
+        }
+        Work::Refused(reason) => Err(reason),
+    };
+    task.data["status"] = json!(outcome.err().unwrap_or("done"));
+    task.data["last_update_time"] = json!(now());
+    if outcome.is_err() {
+        task.data["fail_to_decrypt_key_fields"] = Value::Null;
+        store.unused_tokens.remove(&task.token);
+        auth::end_session(store, &task.token);
+        store.event("Configuration.Import.Failed", &task.caller);
+    } else {
+        task.data["percentage"] = json!(100);
+        store.event("Configuration.Import", &task.caller);
+    }
+    if logs_out && outcome.is_ok() {
+        for token in store.sessions.clone().keys() {
+            auth::end_session(store, token);
+        }
+    }
+    store.task = Some(task);
+}
+
+fn apply(
+    store: &mut Store,
+    task: &mut Task,
+    header: &Value,
+    pairs: &[(String, String)],
+) -> Result<(), &'static str> {
+    purge(&mut store.kv, items(&header["sections"]));
+    let promoted = store.kv.fed_role().is_empty() && header["exported_from_role"] == "master";
+    let known: Vec<_> = file::endpoints(store.sealer.legacy).map(|(_, name)| name).collect();
+    for (key, line) in pairs.iter().take(task.mishaps.fails_after.unwrap_or(usize::MAX)) {
+        let endpoint = file::endpoint(key);
+        match key.trim_start_matches(ROOT) {
+            _ if !known.contains(&endpoint) => {}
+            _ if task.mishaps.skips.iter().any(|skipped| skipped == endpoint) => {}
+            "federation/membership" if !promoted => {}
+            managed if managed.starts_with("federation/clusters/") => {}
+            // The revisions in the file never count: the cluster's own go up by one.
+            revisions @ "federation/rules_revision" => {
+                let none = json!({"revisions": null, "last_update_time": NEVER});
+                let mut own = fill(none, &store.kv.get(revisions), &[]);
+                for (_, revision) in own["revisions"].as_object_mut().into_iter().flatten() {
+                    *revision = json!(revision.as_u64().unwrap_or(0) + 1);
+                }
+                store.kv.set(revisions, &own);
+            }
+            _ => {
+                let failed = store.restore(key, line, false);
+                if !failed.is_empty() {
+                    task.data["fail_to_decrypt_key_fields"][key] = json!(failed);
+                }
+            }
+        }
+    }
+    task.mishaps.fails_after.map_or(Ok(()), |_| Err("the store could not be written"))
+}
+
+/// Empties sections. The federation stays, as do groups that no user made, with their profiles.
+fn purge(kv: &mut Kv, sections: &[Value]) {
+    let endpoints: Vec<_> = file::endpoints(true)
+        .filter(|(section, _)| sections.iter().any(|named| named == section || named == "all"))
+        .map(|(_, name)| name)
+        .collect();
+    let lasting: Vec<_> = kv
+        .below("group/")
+        .filter(|(_, group)| {
+            group["reserved"] == true || !matches!(group["cfg_type"].as_u64(), Some(2 | 4))
+        })
+        .map(|(name, _)| format!("/{name}"))
+        .collect();
+    kv.0.retain(|key, _| match file::endpoint(key) {
+        other if other == "federation" || !endpoints.contains(&other) => true,
+        "group" | "process_profile" | "file_monitor" | "file_rule" => {
+            lasting.iter().any(|name| key.ends_with(name))
+        }
+        _ => false,
+    });
+}

@@ -1,0 +1,79 @@
+//! The exports of a real controller, which lie beside the project, served again.
+
+use std::path::{Path, PathBuf};
+
+use base64::Engine;
+use counterpart::{Keys, Start, State};
+use serde_json::Value;
+
+use crate::client::{Client, gunzip, send, start};
+
+/// The directory of the recordings.
+pub(crate) struct Data(PathBuf);
+
+impl Data {
+    pub(crate) fn find() -> Option<Self> {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/data/neuvector");
+        if dir.is_dir() {
+            return Some(Self(dir));
+        }
+        let required = std::env::var("STRONGROOM_E2E").is_ok_and(|value| value == "required");
+        assert!(!required, "{} is missing", dir.display());
+        println!("skipped: {} is missing", dir.display());
+        None
+    }
+
+    pub(crate) fn bytes(&self, name: &str) -> Vec<u8> {
+        std::fs::read(self.0.join(name)).unwrap()
+    }
+
+    pub(crate) fn json(&self, name: &str) -> Value {
+        serde_json::from_slice(&self.bytes(name)).unwrap()
+    }
+
+    pub(crate) fn keys(&self, set: &str) -> Keys {
+        let secret = self.json(&format!("{set}/store-secret.json"));
+        let key = |(name, text): (&String, &Value)| {
+            let bytes = base64::engine::general_purpose::STANDARD.decode(text.as_str()?);
+            Some((name.parse().ok()?, bytes.ok()?))
+        };
+        secret["data"].as_object().unwrap().iter().filter_map(key).collect()
+    }
+}
+
+/// An export without the one thing that differs from call to call.
+pub(crate) fn timeless(export: &str) -> String {
+    let (before, after) = export.split_once("\"created_at\":\"").unwrap();
+    format!("{before}{}", &after["2000-01-01T00:00:00Z".len()..])
+}
+
+#[tokio::test]
+async fn each_set_is_exported_as_it_was() {
+    let Some(data) = Data::find() else { return };
+    for set in ["fresh", "small", "rotated", "wrapped", "short", "legacy", "large", "primary"] {
+        let file = data.bytes(&format!("{set}/full.conf.gz"));
+        let version = if set == "legacy" { "v5.4.6" } else { "v5.6.0" }.to_owned();
+        let client = Client::new(Start { version, ..start(State::Export(file.clone())) }).await;
+        assert!(timeless(&client.export().await) == timeless(&gunzip(&file)), "{set}");
+    }
+}
+
+#[tokio::test]
+async fn objects_look_as_they_did() {
+    let Some(data) = Data::find() else { return };
+    let client = Client::new(start(State::Export(data.bytes("small/full.conf.gz")))).await;
+    for (path, recorded) in data.json("small/rest-objects.json").as_object().unwrap() {
+        // The controller's own description is all ids and times; the transcript covers it.
+        if path != "/v1/controller" {
+            assert_eq!(&send(client.admin("GET", path)).await.1, recorded, "{path}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_legacy_volume_is_sealed_anew() {
+    let Some(data) = Data::find() else { return };
+    let client = Client::new(start(State::Volume(data.0.join("legacy/pv")))).await;
+    let server = &client.controller.pairs()["object/config/server/ldap1"];
+    assert!(server.contains("\"bind_password\":\"a-1-"), "{server}");
+}
