@@ -1,10 +1,12 @@
 //! What the sources of Vault and Consul share, and their targets: both are servers that give and take their whole
-//! state as one archive. What is in such an archive, the package `agent-archive` knows.
+//! state as one archive. What is in such an archive, the package `agent-archive` knows. NeuVector's source uses
+//! the HTTP, the patience and the lines of plans, too.
 
 mod file;
 mod line;
 mod origin;
 mod patience;
+mod pin;
 mod point;
 mod server;
 mod spool;
@@ -19,7 +21,7 @@ pub(crate) use point::{Share, fit, keep};
 pub(crate) use server::{Answer, Request, Server, Token};
 pub use server::{Endpoint, ServerError};
 pub(crate) use spool::Spool;
-pub(crate) use taken::{ITEMS, KEYS, Record, TOKEN, Taken};
+pub(crate) use taken::{ABOUT, ITEMS, KEYS, Record, TOKEN, Taken, attribute};
 pub use taken::{about, is_record_of};
 pub(crate) use tls::{Addresses, token_of};
 pub use tls::{TlsFiles, read_token};

@@ -193,6 +193,7 @@ async fn begin(
         let of_source = |source: &SourceConfig| {
             source.settings.guards(&Watch {
                 source: &source.name,
+                sources: &config.sources,
                 follower: followers.get(&source.name).map(|follower| &**follower),
                 notes: &notes,
                 state_dir: &config.state_dir,

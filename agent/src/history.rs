@@ -2,6 +2,7 @@
 //! once, and of a full one only what is looked for is kept, for the deltas that are against it.
 
 mod changes;
+mod lost;
 mod named;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -12,6 +13,7 @@ use futures::{StreamExt, stream};
 use proto_types::{BundleId, Code, HeaderError, Sequence, SigningPublicKey};
 
 pub use changes::{Change, Stretch, changes};
+pub use lost::last_before_loss;
 pub use named::{Named, nearest};
 
 use crate::heads::KnownHeads;

@@ -81,6 +81,11 @@ impl<'p> Plan<'p> {
         self.parts.iter().map(|part| &**part)
     }
 
+    /// The same, for who has more to give them before the plan is shown.
+    pub fn parts_mut(&mut self) -> impl Iterator<Item = &mut Box<dyn Part + 'p>> {
+        self.parts.iter_mut()
+    }
+
     /// The sources whose items come back.
     #[must_use]
     pub const fn sources(&self) -> &BTreeSet<String> {

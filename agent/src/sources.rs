@@ -10,6 +10,7 @@ mod guard;
 mod held;
 mod kind;
 pub mod kubernetes;
+pub mod neuvector;
 mod pieces;
 mod trouble;
 mod unmatched;
@@ -35,8 +36,14 @@ pub use trouble::{Details, Trouble};
 pub(crate) use unmatched::unmatched;
 
 /// Every kind of source.
-pub(crate) const KINDS: [&Kind; 5] =
-    [&directory::KIND, &kubernetes::KIND, &command::KIND, &vault::KIND, &consul::KIND];
+pub(crate) const KINDS: [&Kind; 6] = [
+    &directory::KIND,
+    &kubernetes::KIND,
+    &command::KIND,
+    &vault::KIND,
+    &consul::KIND,
+    &neuvector::KIND,
+];
 
 /// Where an entry's content goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

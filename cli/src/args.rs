@@ -10,8 +10,8 @@ use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueE
 
 use crate::error::CliError;
 use crate::verbs::{
-    agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key, node,
-    operator, pending, restore, snapshot, source, status, vault,
+    agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key, neuvector,
+    node, operator, pending, restore, snapshot, source, status, vault,
 };
 use crate::{dev, exit_codes};
 
@@ -144,6 +144,9 @@ pub enum Command {
     /// Read a snapshot file of Consul; no fleet and no Consul is needed
     #[command(subcommand)]
     Consul(consul::Verb),
+    /// Judge and read an export of NeuVector; no fleet and no controller is needed
+    #[command(subcommand)]
+    Neuvector(neuvector::Verb),
     /// Save the coordinators' state to a file, and check such files
     #[command(subcommand)]
     Snapshot(snapshot::Verb),

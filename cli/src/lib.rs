@@ -74,6 +74,7 @@ async fn verb(cli: Cli, context: &Context) -> Result<()> {
         Command::Source(verb) => verbs::source::run(verb, context).await,
         Command::Vault(verb) => verbs::vault::run(verb, context),
         Command::Consul(verb) => verbs::consul::run(verb, context),
+        Command::Neuvector(verb) => verbs::neuvector::run(verb, context),
         Command::Snapshot(verb) => verbs::snapshot::run(verb, context).await,
         Command::Finding(verb) => verbs::finding::run(verb, context).await,
         Command::Explain(arguments) => verbs::explain::run(&arguments, context),

@@ -13,6 +13,7 @@ pub mod explain;
 pub mod finding;
 pub mod fleet;
 pub mod key;
+pub mod neuvector;
 pub mod node;
 pub mod opening;
 pub mod operator;

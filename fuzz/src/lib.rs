@@ -80,6 +80,21 @@ pub fn unseal_keys(bytes: &[u8]) {
     let _ = agent_archive::vault::Keys::default().add_file("keys", bytes);
 }
 
+/// An export of NeuVector in any form, or its store Secret. What is read is written so that it reads the same.
+pub fn neuvector_file(bytes: &[u8]) {
+    use agent_neuvector::{Export, Opener, Part, StoreSecret, Verdict, about, in_order};
+    let _ = StoreSecret::read(bytes);
+    let Ok(export) = Export::read(bytes) else { return };
+    assert_eq!(Export::read(&export.gzip()).expect("what was written").pairs, export.pairs);
+    let mut opener = Opener::default();
+    let _ = Verdict::of(&export, &mut opener).state();
+    in_order(&export).into_iter().for_each(|(key, place)| drop(about(&export, key, place)));
+    let mut live = export.clone();
+    live.pairs.retain(|key, value| (key.len() + value.len()) % 3 != 0);
+    let part = Part::of(&export, &live, [&|_| true, &|_| false], &mut opener);
+    let _ = part.reduced(&part.pieces.iter().collect::<Vec<_>>(), &live);
+}
+
 /// A call to a coordinator that runs.
 pub fn grpc_message(bytes: &[u8]) {
     grpc::call(bytes);
@@ -144,6 +159,7 @@ mod tests {
         give(super::snapshot_file, &files("coordinator/tests/fixtures"));
         give(super::export_file, &files("agent/tests/fixtures"));
         give(super::archive_file, &files("agent/archive/tests/fixtures/consul"));
+        give(super::neuvector_file, &files("agent/neuvector/tests/fixtures"));
         give(super::unseal_keys, &[format!("Unseal Key 1: {}\n", "ab".repeat(33)).into_bytes()]);
         let lines = files("coordinator/core/tests/fixtures/v1");
         let lines = lines.iter().flat_map(|file| file.split(|byte| *byte == b'\n'));

@@ -135,6 +135,7 @@ async fn kubernetes_collects_what_people_write_and_an_unchanged_cluster_is_no_ch
 /// Makes or changes an object that says what it is.
 pub(crate) async fn apply(server: &KubeServer, object: &Value) {
     let name = object["metadata"]["name"].as_str().expect("a name");
+    let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
     let path = match object["kind"].as_str().expect("a kind") {
         "ServiceAccount" => format!("/api/v1/namespaces/strongroom/serviceaccounts/{name}"),
         "ClusterRole" => format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/{name}"),
@@ -142,10 +143,10 @@ pub(crate) async fn apply(server: &KubeServer, object: &Value) {
             format!("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/{name}")
         }
         "Role" => {
-            format!("/apis/rbac.authorization.k8s.io/v1/namespaces/strongroom/roles/{name}")
+            format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}/roles/{name}")
         }
         "RoleBinding" => {
-            format!("/apis/rbac.authorization.k8s.io/v1/namespaces/strongroom/rolebindings/{name}")
+            format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}/rolebindings/{name}")
         }
         other => panic!("{other} is no part of rights"),
     };

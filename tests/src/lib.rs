@@ -21,6 +21,7 @@ pub mod logs;
 pub mod machines;
 pub mod metrics;
 pub mod netns;
+pub mod neuvector;
 pub mod peers;
 pub mod pki;
 pub mod points;

@@ -16,14 +16,13 @@ pub fn kube_prometheus() -> Option<PathBuf> {
     path.is_dir().then_some(path)
 }
 
-/// Real snapshots of `vault` or `consul` with what must come out of them, kept beside the repository.
+/// Real snapshots of `vault` or `consul`, or exports of `neuvector`, with what must come out of them, kept beside the repository.
 ///
 /// # Errors
 /// In words that they are not there.
 pub fn data(product: &str) -> Result<PathBuf, String> {
     let path = workspace().join("../shared/data").join(product);
-    let why =
-        format!("../shared/data/{product} is missing; it ran on agent/archive/tests/fixtures");
+    let why = format!("../shared/data/{product} is missing; it ran on our own fixtures");
     path.is_dir().then_some(path).ok_or(why)
 }
 
@@ -58,12 +57,13 @@ pub fn conditions() -> [Result<(), String>; 10] {
         crate::prometheus::available().map_err(|why| format!("alerts_*: {why}")),
         data("vault")
             .and(data("consul"))
+            .and(data("neuvector"))
             .map(drop)
-            .map_err(|why| format!("*_snapshot_files_*: {why}")),
+            .map_err(|why| format!("*_snapshot_files_*, neuvector_files_*: {why}")),
         servers().map_err(|why| format!("vault_*, consul_*, operations_vault_lost_*: {why}")),
         crate::peers::available().map_err(|why| {
             format!(
-                "kubernetes_*, operations_cluster_lost_*, schedule_of_an_agent_*, \
+                "kubernetes_*, neuvector_*, operations_cluster_lost_*, schedule_of_an_agent_*, \
                  invariant_e1_a_controller_*, invariant_e1_an_agent_that_*: {why}"
             )
         }),

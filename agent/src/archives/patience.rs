@@ -26,6 +26,9 @@ pub(crate) enum Miss {
     /// Nothing helps but a person.
     #[error("{1}")]
     Never(Trouble, String),
+    /// Waiting does not help, and no finding says more than these words.
+    #[error("{1}")]
+    Other(Code, String),
     #[error(transparent)]
     Server(#[from] ServerError),
 }
@@ -52,6 +55,7 @@ impl Miss {
         match self {
             Self::NotReady(_) | Self::Spoilt(_) => Code::Unavailable,
             Self::Never(..) => Code::InvalidConfig,
+            Self::Other(code, _) => *code,
             Self::Server(error) => error.code(),
         }
     }
@@ -63,6 +67,7 @@ impl Miss {
             Self::NotReady(_) => Some(Trouble::NOT_READY),
             Self::Spoilt(_) => Some(Trouble::SNAPSHOT_SPOILT),
             Self::Never(trouble, _) => Some(*trouble),
+            Self::Other(..) => None,
             Self::Server(error) => error.is_forbidden().then_some(Trouble::TOKEN_REFUSED),
         })
     }

@@ -10,13 +10,13 @@ use proto_types::Code;
 use zeroize::Zeroizing;
 
 use super::taken::file_of;
-use super::{Origin, ServerError, Spool, TOKEN, Taken, Token, blocking, refusal, token_of};
+use super::{Origin, ServerError, Spool, TOKEN, Token, blocking, refusal, token_of};
 use crate::opened::OpenedPoint;
 use crate::progress::Progress;
 use crate::restore::{
     Choice, Fit, Kept, Request, RestoreError, SafetyFile, content_of, contents, path_among,
 };
-use crate::sources::list_all;
+use crate::sources::{Source, list_all};
 
 /// Pieces that are fetched together: 16 MiB at most.
 const PIECES_AT_ONCE: usize = 16;
@@ -137,7 +137,7 @@ pub(crate) async fn keep(
     point: &OpenedPoint,
     directory: &Path,
     target: &str,
-    taken: Taken,
+    taken: impl Source + 'static,
     progress: &Arc<dyn Progress>,
 ) -> Result<Option<Kept>, RestoreError> {
     let file = SafetyFile::begin(point, directory, target.as_ref(), progress).await?;

@@ -1,5 +1,5 @@
-//! HTTP to one server of Vault or Consul. No redirect is followed and no proxy is asked: a token goes where it was
-//! meant to. Bodies are never logged.
+//! HTTP to one server of Vault, Consul or NeuVector. No redirect is followed and no proxy is asked: a token goes where
+//! it was meant to. Bodies are never logged.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use agent_archive::{Bytes, Product, Snapshot};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use proto_types::Code;
+use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Certificate, Client, Identity, RequestBuilder, Response, Url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,9 @@ pub struct Endpoint {
     /// The name in its certificate, where that is not the one in the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
+    /// The one certificate that it may show, PEM, whoever issued that and for how long.
+    #[serde(skip)]
+    pub pin: Option<String>,
     /// Whether its owner said that any certificate will do.
     #[serde(skip)]
     pub is_unverified: bool,
@@ -146,12 +150,15 @@ impl Answer {
     /// Refuses all but success.
     pub(crate) fn ok(self) -> Result<Self, ServerError> {
         #[derive(Deserialize)]
-        struct Errors {
-            errors: Vec<String>,
+        #[serde(untagged)]
+        enum Errors {
+            Several { errors: Vec<String> },
+            One { message: String },
         }
         match serde_json::from_slice::<Errors>(&self.body) {
             _ if self.status.is_success() => Ok(self),
-            Ok(Errors { errors }) => Err(self.refusal(&errors.join("; "))),
+            Ok(Errors::Several { errors }) => Err(self.refusal(&errors.join("; "))),
+            Ok(Errors::One { message }) => Err(self.refusal(&message)),
             Err(_) => Err(self.refusal(&String::from_utf8_lossy(&self.body))),
         }
     }
@@ -174,12 +181,16 @@ pub(crate) struct Server {
     client: Client,
     base: Url,
     pub(crate) endpoint: Endpoint,
-    product: Product,
+    /// None: one that has no snapshots.
+    product: Option<Product>,
 }
 
 impl Server {
     /// Asks it nothing yet.
-    pub(crate) async fn new(endpoint: &Endpoint, product: Product) -> Result<Self, ServerError> {
+    pub(crate) async fn new(
+        endpoint: &Endpoint,
+        product: impl Into<Option<Product>>,
+    ) -> Result<Self, ServerError> {
         proto::tls::install_crypto_provider();
         let mut base = endpoint.url()?;
         let unusable =
@@ -191,11 +202,14 @@ impl Server {
             .connect_timeout(CONNECT)
             .user_agent(concat!("strongroom/", env!("CARGO_PKG_VERSION")))
             .tls_danger_accept_invalid_certs(endpoint.is_unverified);
-        if let Some(ca) = &endpoint.ca {
+        if let Some(pem) = &endpoint.pin {
+            let pinned = super::pin::only(pem).ok_or_else(|| unusable("the certificate"))?;
+            client = client.tls_backend_preconfigured(pinned);
+        } else if let Some(ca) = &endpoint.ca {
             let all =
                 Certificate::from_pem_bundle(ca.as_bytes()).ok().filter(|all| !all.is_empty());
             client = client.tls_certs_only(all.ok_or_else(|| unusable("the CA"))?);
-        } else if base.scheme() == "http" {
+        } else if base.scheme() == "http" || endpoint.is_unverified {
             // An image may have no authorities at all.
             client = client.tls_certs_only([]);
         }
@@ -213,7 +227,7 @@ impl Server {
             }
         }
         let client = client.build().map_err(|error| ServerError::Config(cause(&error)))?;
-        Ok(Self { client, base, endpoint: endpoint.clone(), product })
+        Ok(Self { client, base, endpoint: endpoint.clone(), product: product.into() })
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -222,11 +236,28 @@ impl Server {
 
     /// A request to a path below `/v1/`, each part of which is taken letter by letter.
     pub(crate) fn request(&self, method: Method, path: &str, token: Option<&Token>) -> Request<'_> {
+        let request = self.request_at(method, &format!("/v1/{path}"));
+        match (self.product, token) {
+            (Some(Product::Vault), Some(token)) => request.header("x-vault-token", token),
+            (Some(Product::Consul), Some(token)) => request.header("x-consul-token", token),
+            _ => request,
+        }
+    }
+
+    /// The same to a whole path, without a token.
+    pub(crate) fn request_at(&self, method: Method, path: &str) -> Request<'_> {
         let mut url = self.base.clone();
         if let Ok(mut parts) = url.path_segments_mut() {
-            parts.pop_if_empty().push("v1").extend(path.split('/'));
+            parts.pop_if_empty().extend(path.split('/').skip(1));
         }
-        Request { server: self, method, url, token: token.cloned(), body: None, patience: ANSWER }
+        let (headers, patience) = (HeaderMap::new(), ANSWER);
+        let request =
+            Request { server: self, method, url, headers, body: None, form: None, patience };
+        match self.product {
+            // Vault's own proxy wants it.
+            Some(Product::Vault) => request.header("x-vault-request", "true"),
+            Some(Product::Consul) | None => request,
+        }
     }
 
     pub(crate) async fn get(
@@ -278,8 +309,9 @@ pub(crate) struct Request<'s> {
     server: &'s Server,
     method: Method,
     url: Url,
-    token: Option<Token>,
+    headers: HeaderMap,
     body: Option<Body>,
+    form: Option<Form>,
     patience: Duration,
 }
 
@@ -302,17 +334,31 @@ impl Request<'_> {
         Self { patience: SOON, ..self }
     }
 
-    fn built(self) -> RequestBuilder {
-        let mut request = self.server.client.request(self.method, self.url);
-        if let Some(mut token) = self.token.and_then(|token| HeaderValue::from_str(&token).ok()) {
-            token.set_sensitive(true);
-            request = match self.server.product {
-                Product::Vault => request.header("x-vault-token", token),
-                Product::Consul => request.header("x-consul-token", token),
-            };
+    /// Waits for so long.
+    pub(crate) fn within(self, patience: Duration) -> Self {
+        Self { patience, ..self }
+    }
+
+    /// Its value is never logged.
+    pub(crate) fn header(mut self, name: &'static str, value: &str) -> Self {
+        if let Ok(mut value) = HeaderValue::from_str(value) {
+            value.set_sensitive(true);
+            self.headers.insert(name, value);
         }
-        // Vault's own proxy wants it.
-        request.header("x-vault-request", "true").body(self.body.unwrap_or_default())
+        self
+    }
+
+    /// With a file, as the field of a form.
+    pub(crate) fn file(self, field: &'static str, name: &'static str, bytes: Vec<u8>) -> Self {
+        Self { form: Some(Form::new().part(field, Part::bytes(bytes).file_name(name))), ..self }
+    }
+
+    fn built(self) -> RequestBuilder {
+        let request = self.server.client.request(self.method, self.url).headers(self.headers);
+        match self.form {
+            Some(form) => request.multipart(form),
+            None => request.body(self.body.unwrap_or_default()),
+        }
     }
 
     pub(crate) async fn send(self) -> Result<Answer, ServerError> {
@@ -370,7 +416,7 @@ impl Request<'_> {
 
     /// Sends a snapshot, if it is exactly as this product writes them: Vault ends at one that lacks a member.
     pub(crate) async fn upload(self, snapshot: &Snapshot) -> Result<Answer, ServerError> {
-        let exact = snapshot.require_exact(self.server.product);
+        let exact = snapshot.require_exact(self.server.product.unwrap_or(snapshot.product));
         exact.map_err(|flaw| ServerError::Config(format!("the snapshot is not sent: {flaw}")))?;
         let from = snapshot.bytes().open().map_err(ServerError::Spool)?;
         let chunks = futures::stream::try_unfold(from, |mut from| {

@@ -18,7 +18,7 @@ pub(crate) const KEYS: &str = "keys.json";
 /// The token that it was taken with.
 pub(crate) const TOKEN: &str = "token";
 /// Attributes of a record, in the order of their names.
-const ABOUT: &str = "about";
+pub(crate) const ABOUT: &str = "about";
 const MARK: &str = "mark";
 const OF: &str = "of";
 pub(super) const ORIGIN: &str = "origin";
@@ -38,7 +38,7 @@ pub(super) const fn file_of(product: Product) -> &'static str {
     }
 }
 
-pub(super) fn attribute<'i>(item: &'i Item, name: &str) -> Option<&'i [u8]> {
+pub(crate) fn attribute<'i>(item: &'i Item, name: &str) -> Option<&'i [u8]> {
     let found = item.xattrs.iter().find(|xattr| xattr.name == name.as_bytes());
     found.map(|xattr| &xattr.value[..])
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bundle::ProofState;
 use proto::v1;
-use proto_types::Sequence;
+use proto_types::{FindingEnd, Sequence};
 
 use crate::finding_kinds::{AGENT_DISK_FULL, HEAD_ROLLED_BACK, source};
 use crate::findings::{clear, raise};
@@ -125,8 +125,8 @@ pub(crate) fn report(
                 Some(count) => {
                     raised.push(raise(trouble.details().finding, source, message(trouble, *count)))
                 }
-                // What did not change is not read again: whether it is dealt with, a person says.
-                None if trouble == Trouble::FIXED_KEY => {}
+                // It shows once, as what did not change is not read again: whether it is dealt with, a person says.
+                None if trouble.details().finding.end == FindingEnd::ByPerson => {}
                 None => cleared.push(clear(trouble.details().finding.name, source)),
             }
         }

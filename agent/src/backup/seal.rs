@@ -235,7 +235,8 @@ impl<'scope, 'env> Line<'scope, 'env> {
                 let slot = Slot { source: source_index, item, piece, reading };
                 let fixed = match (&data, source.fixed_key()) {
                     (PieceData::Bytes(bytes), Some(vendor)) => {
-                        if vendor.is_in(entry, &seam(&mut before, bytes)) {
+                        let seam = seam(&mut before, bytes);
+                        if piece > 0 && vendor.is_in(entry, &seam) {
                             cut.extend([piece - 1, piece]);
                         }
                         cut.contains(&piece) || vendor.is_in(entry, bytes)

@@ -11,6 +11,7 @@ use proto::env::BoxFuture;
 use super::plan::{Dangling, Difference, Planned, Policy};
 use super::report::{Kept, Report};
 use super::{Choice, RestoreError};
+use crate::history::Wanted;
 use crate::opened::OpenedPoint;
 use crate::progress::Progress;
 use crate::shown;
@@ -67,6 +68,18 @@ pub trait Part {
     fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_>;
     /// What would change, for people.
     fn differences(&self) -> Step<'_, Vec<Difference>>;
+    /// What people should know before it begins, a sentence each.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Items of which it wants to see what became of them after the point, where they are lost now.
+    fn wants_later(&self) -> Option<Wanted> {
+        None
+    }
+    /// Adds to the plan what the last point before that loss has of them.
+    fn take_later(&mut self, _later: Arc<OpenedPoint>) -> Step<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
     /// Links that come back without what they lead to.
     fn dangling(&self) -> Vec<Dangling> {
         Vec::new()

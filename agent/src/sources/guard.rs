@@ -11,7 +11,7 @@ use proto_types::{FindingKind, LogTime, Sequence};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use super::Follower;
+use super::{Follower, SourceConfig};
 use crate::backup::BackupError;
 use crate::local::Local;
 
@@ -60,6 +60,8 @@ pub(crate) trait Guard: Send + Sync {
 pub(crate) struct Watch<'a> {
     /// The source's name.
     pub(crate) source: &'a str,
+    /// All sources of the agent.
+    pub(crate) sources: &'a [SourceConfig],
     /// What hears of its changes.
     pub(crate) follower: Option<&'a dyn Follower>,
     /// What guards before these noted, by label.

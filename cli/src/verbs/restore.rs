@@ -4,7 +4,9 @@
 
 mod consul;
 mod kubernetes;
+mod later;
 mod missing;
+mod neuvector;
 mod newest;
 mod point;
 mod server;
@@ -13,6 +15,7 @@ mod vault;
 mod verdict;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use agent::OpenedPoint;
 use agent::patterns::Patterns;
@@ -26,6 +29,7 @@ use serde::Serialize;
 use self::consul::ConsulArgs;
 use self::kubernetes::KubernetesArgs;
 use self::missing::{check_source, dangling, explained, idle, unmet};
+use self::neuvector::NeuVectorArgs;
 use self::point::{asked_at, describe_point, find, not_proved};
 use self::vault::VaultArgs;
 use super::opening::{KeyArgs, PointKey, TrustView, require_whole};
@@ -85,6 +89,8 @@ pub struct RestoreArgs {
     vault: VaultArgs,
     #[command(flatten)]
     consul: ConsulArgs,
+    #[command(flatten)]
+    neuvector: NeuVectorArgs,
 }
 
 impl RestoreArgs {
@@ -179,7 +185,8 @@ enum Ending {
     Nothing(CliError),
 }
 
-pub(crate) async fn run(arguments: RestoreArgs, context: &Context) -> Result<()> {
+pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result<()> {
+    targets::write_out(&mut arguments);
     // All that can be wrong on this machine is found before the fleet is asked.
     let key = arguments.key.read()?;
     let targets = targets::named(&arguments)?;
@@ -190,7 +197,10 @@ pub(crate) async fn run(arguments: RestoreArgs, context: &Context) -> Result<()>
     let done = match found.open(&key, context).await {
         Ok(opened) => {
             let way = Way { arguments: &arguments, request: &request, key: &key, context };
-            match way.restore(&opened, &targets).await {
+            let mut later = Vec::new();
+            let ending = way.restore(&opened, &targets, &mut later).await;
+            futures::future::join_all(later.iter().map(|point| point.store().end())).await;
+            match ending {
                 Ok(Ending::Done) => require_whole(&opened),
                 Ok(Ending::Nothing(why)) => Err(why),
                 Err(error) => Err(explained(error, &way, &opened).await),
@@ -211,7 +221,13 @@ struct Way<'a> {
 }
 
 impl Way<'_> {
-    async fn restore(&self, opened: &OpenedPoint, targets: &[Box<dyn Target>]) -> Result<Ending> {
+    /// `later`: other points that it has opened.
+    async fn restore(
+        &self,
+        opened: &OpenedPoint,
+        targets: &[Box<dyn Target>],
+        later: &mut Vec<Arc<OpenedPoint>>,
+    ) -> Result<Ending> {
         let Self { arguments, request, context, .. } = self;
         let screen = &context.screen;
         let trust = TrustView::of(opened);
@@ -223,6 +239,7 @@ impl Way<'_> {
             }
             plan => plan?,
         };
+        later::give(self, opened, &mut plan, later).await?;
         let unmet = unmet(opened, &request.choice, screen);
         let dangling = dangling(&plan, screen);
         if !screen.is_json() {

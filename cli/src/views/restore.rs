@@ -55,6 +55,9 @@ pub(crate) struct TargetView<'a> {
     /// A path, or the name of a cluster in the kubeconfig.
     to: String,
     totals: Totals,
+    /// What people should know before it begins.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     /// Every item where only the plan was asked for; a real restore of many thousand says sums.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<Vec<ItemView<'a>>>,
@@ -185,6 +188,7 @@ impl<'a> TargetView<'a> {
             target: part.target(),
             to: part.to(),
             totals: Totals::of(part.planned()),
+            warnings: part.warnings(),
             plan: asked.looks_only.then(|| part.planned().map(item).collect()),
             diff: told.differences.as_ref().map(|all| all.iter().map(difference).collect()),
             report: told.report.as_ref().map(ReportView::of),
@@ -248,7 +252,9 @@ pub(crate) fn plan_lines(part: &dyn Part, all: bool) -> String {
     if lines.len() > limit {
         text.push_str(&format!("  ... and {} more; --dry-run prints all\n", lines.len() - limit));
     }
-    text + &totals_line(&Totals::of(part.planned()))
+    text += &totals_line(&Totals::of(part.planned()));
+    text.extend(part.warnings().iter().map(|warning| format!("  mind: {}\n", plain(warning))));
+    text
 }
 
 fn totals_line(totals: &Totals) -> String {

@@ -19,7 +19,8 @@ use super::{
 };
 use crate::patterns::Selection;
 use crate::sources::{
-    Follower, Guard, Items, Kind, Opening, Said, Settings, Source, SourceError, Table, Watch,
+    Follower, Guard, Items, Kind, Opening, Said, Settings, Source, SourceConfig, SourceError,
+    Table, Watch, configs_of,
 };
 
 /// A Kubernetes cluster.
@@ -146,6 +147,14 @@ impl Settings for KubernetesConfig {
     fn guards(&self, watch: &Watch<'_>) -> Vec<Box<dyn Guard>> {
         controllers::guard::guards(self, watch)
     }
+}
+
+/// The cluster of a source of another kind: the one that it names, or that of the agent's only Kubernetes source, or
+/// the one that the agent runs in.
+pub(crate) fn connection_of(named: Option<&Connection>, sources: &[SourceConfig]) -> Connection {
+    let mut clusters = configs_of::<KubernetesConfig>(sources);
+    let only = clusters.next().filter(|_| clusters.next().is_none());
+    named.or(only.map(|(_, cluster)| &cluster.connection)).cloned().unwrap_or_default()
 }
 
 /// A cluster whose watches are heard.

@@ -7,6 +7,7 @@ mod follow;
 pub(crate) mod guard;
 mod holding;
 pub(crate) mod lease;
+pub(crate) mod own;
 pub(crate) mod posture;
 mod restoring;
 pub(crate) mod standing;
@@ -19,7 +20,8 @@ use super::name::ObjectName;
 use crate::patterns::Patterns;
 
 /// When the agent restores a controller's objects by itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum AutoRestore {
     /// Never: a finding says what to do.
     #[default]

@@ -42,7 +42,7 @@ proto_types::finding_kinds! {
         "give it a pod anti-affinity by host name, or topology spread constraints";
     /// A controller has no persistent volume. When all replicas stop, its own state is gone.
     CONTROLLER_NO_VOLUME = "controller-no-volume", Warning, ByItself,
-        "configure persistent storage for it";
+        "configure persistent storage for it; for NeuVector auto_restore = \"on_empty\" of its source does as well";
     /// The ConfigMap that a controller is set up from is not there, or not among what is backed up.
     CONTROLLER_NO_INIT_CONFIG = "controller-no-init-config", Warning, ByItself,
         "install it with its initial configuration in a ConfigMap, and let the source take it";

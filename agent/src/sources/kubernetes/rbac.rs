@@ -148,16 +148,8 @@ pub fn rbac<'a>(
             "resources": ["clusterroles", "roles"], "verbs": ["bind", "escalate"],
         }));
     }
-    let name = &account.name;
-    let mut objects = vec![
-        account.object(),
-        json!({ "apiVersion": format!("{RIGHTS}/v1"), "kind": "ClusterRole",
-            "metadata": { "name": name }, "rules": rules }),
-        json!({ "apiVersion": format!("{RIGHTS}/v1"), "kind": "ClusterRoleBinding",
-            "metadata": { "name": name },
-            "roleRef": { "apiGroup": RIGHTS, "kind": "ClusterRole", "name": name },
-            "subjects": account.subjects() }),
-    ];
+    let mut objects = vec![account.object()];
+    objects.extend(account.cluster_role(&account.name, &rules));
     objects.extend(account.for_store_secret());
     objects
 }
@@ -172,6 +164,17 @@ impl Account {
 
     fn subjects(&self) -> Value {
         json!([{ "kind": "ServiceAccount", "name": self.name, "namespace": self.namespace }])
+    }
+
+    /// A role in the whole cluster, and its binding to this account.
+    pub(crate) fn cluster_role(&self, name: &str, rules: &[Value]) -> [Value; 2] {
+        let (version, metadata) = (format!("{RIGHTS}/v1"), json!({ "name": name }));
+        [
+            json!({ "apiVersion": version, "kind": "ClusterRole", "metadata": metadata, "rules": rules }),
+            json!({ "apiVersion": version, "kind": "ClusterRoleBinding",
+                "metadata": metadata, "subjects": self.subjects(),
+                "roleRef": { "apiGroup": RIGHTS, "kind": "ClusterRole", "name": name } }),
+        ]
     }
 
     /// A role in one namespace, and its binding to this account.

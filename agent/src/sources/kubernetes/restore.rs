@@ -23,23 +23,26 @@ mod runs;
 mod safety;
 mod send;
 mod status;
+mod swapped;
 mod tokens;
 mod unwanted;
 mod volume_snapshots;
 mod volumes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use bundle::{Item, ItemKind};
 use proto_types::Code;
+use serde_json::Value;
 
+use super::CLUSTER_ITEM;
 use super::api::{ApiFailure, Connection};
 use crate::opened::{OpenedPoint, PointError};
 use crate::progress::{Phase, ProgressEvent};
 use crate::restore::{
     Choice, Difference, Fit, Kept, Part, Planned, Policy, Report, Request, RestoreError, Run, Step,
-    Target, hold,
+    Target, contents, hold,
 };
 
 use apply::Applied;
@@ -97,6 +100,21 @@ impl Target for Cluster {
 }
 
 impl Cluster {
+    /// The sources of a point that were made of the cluster with this UID.
+    pub(crate) async fn sources_in(
+        point: &OpenedPoint,
+        uid: &str,
+    ) -> Result<BTreeSet<String>, PointError> {
+        let items = &point.manifest().items;
+        let is_about = |place: &usize| items[*place].key.path == CLUSTER_ITEM;
+        let places: Vec<usize> = (0..items.len()).filter(is_about).collect();
+        let is_it = |bytes: &[u8]| {
+            serde_json::from_slice::<Value>(bytes).is_ok_and(|about| about["kubeSystemUid"] == uid)
+        };
+        let found = contents(point, &places).await?.into_iter().filter(|(_, bytes)| is_it(bytes));
+        Ok(found.map(|(place, _)| items[place].key.source.clone()).collect())
+    }
+
     /// Looks at the cluster and decides what to do with every chosen object. Changes nothing.
     pub(crate) async fn objects<'p>(
         &self,

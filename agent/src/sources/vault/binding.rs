@@ -103,7 +103,7 @@ impl Binding {
             ca: ca.map(|pem| String::from_utf8_lossy(&pem).into_owned()),
             server_name: text(client, "/serverName"),
             is_unverified: client["insecureSkipTLSVerify"] == true,
-            identity: None,
+            ..Endpoint::default()
         };
         let renamed = each(spec, "/secretTransforms").find(|of| of["renameKey"]["to"] == "token");
         let key = renamed.and_then(|of| text(of, "/renameKey/from")).unwrap_or("token".to_owned());

@@ -10,10 +10,8 @@ use toml::de::Error;
 use super::binding::{BindingName, Unsealer};
 use super::{cluster, finding_kinds, source, troubles};
 use crate::archives::{Addresses, ITEMS, Patience, TlsFiles};
-use crate::kubernetes::{Api, Connection, KubernetesConfig, SecretPlace};
-use crate::sources::{
-    Kind, Opening, Said, Settings, Source, SourceConfig, SourceError, Table, configs_of,
-};
+use crate::kubernetes::{Api, Connection, SecretPlace, connection_of};
+use crate::sources::{Kind, Opening, Said, Settings, Source, SourceConfig, SourceError, Table};
 
 /// A Vault, or OpenBao.
 pub(crate) const KIND: Kind = Kind {
@@ -100,10 +98,7 @@ impl VaultConfig {
     /// one that the agent runs in.
     #[must_use]
     pub fn connection(&self, sources: &[SourceConfig]) -> Connection {
-        let mut clusters = configs_of::<KubernetesConfig>(sources);
-        let only = clusters.next().filter(|_| clusters.next().is_none());
-        let only = only.map(|(_, cluster)| cluster.connection.clone());
-        self.connection.clone().or(only).unwrap_or_default()
+        connection_of(self.connection.as_ref(), sources)
     }
 }
 

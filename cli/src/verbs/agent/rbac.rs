@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use agent::kubernetes::{Account, Api, Connection, Kinds, KubernetesConfig};
 use agent::sources::configs_of;
+use agent::sources::neuvector::{self, NeuVectorConfig};
 use agent::sources::vault::{self, VaultConfig};
 use clap::Args;
 use serde::Serialize;
@@ -50,10 +51,15 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
     let bound: Vec<_> =
         bound.map(|(name, of)| (name, of, of.connection(&config.sources))).collect();
     let of_vault = || bound.iter().find(|(name, ..)| is_wanted(name)).map(|(.., of)| of.clone());
+    let guarded = configs_of::<NeuVectorConfig>(&config.sources);
+    let guarded: Vec<_> =
+        guarded.map(|(name, of)| (name, of, of.connection(&config.sources))).collect();
+    let of_neuvector =
+        || guarded.iter().find(|(name, ..)| is_wanted(name)).map(|(.., of)| of.clone());
     let own =
-        source.map(|source| source.connection.clone()).or_else(of_vault).ok_or_else(|| {
+        source.map(|source| source.connection.clone()).or_else(of_vault).or_else(of_neuvector).ok_or_else(|| {
             CliError::usage(
-                "the config has no such source of kind \"kubernetes\", nor one with an app_binding",
+                "the config has no such source of kind \"kubernetes\" or \"neuvector\", nor one with an app_binding",
             )
             .with_remedy("name one with --source")
         })?;
@@ -81,6 +87,9 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
     };
     for (name, vault, _) in bound.iter().filter(|(.., connection)| *connection == own) {
         objects.extend(vault::rights(name, vault, &api, &account).await?);
+    }
+    for (name, source, _) in guarded.iter().filter(|(.., connection)| *connection == own) {
+        objects.extend(neuvector::rights(name, source, &account));
     }
     let mut text = String::new();
     for object in &objects {

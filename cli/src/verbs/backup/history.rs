@@ -272,6 +272,19 @@ async fn search(
     Ok(found?)
 }
 
+/// What the points of the fleet that follow this one have.
+pub(crate) async fn since(
+    opened: &OpenedPoint,
+    key: &PointKey,
+    wanted: &Wanted,
+    context: &Context,
+) -> Result<History> {
+    let ((_, client), info) = (operator::connect(context)?, opened.info());
+    let mut later = points(&client, &info.cluster_name, false, u64::MAX).await?;
+    later.retain(|point| point.sequence > info.sequence.get());
+    search(opened, key, &later, (wanted, Until::Beginning), context).await
+}
+
 /// What a restore that found nothing was about.
 pub(crate) struct Lost<'a> {
     pub(crate) opened: &'a OpenedPoint,

@@ -5,22 +5,24 @@ use std::path::PathBuf;
 use agent::archives::is_record_of;
 use agent::restore::Target;
 use agent::sources::directory::restore::Directory;
+use agent::sources::neuvector::is_key;
 use agent_archive::Product;
 use bundle::{Item, ItemKind};
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use super::{RestoreArgs, kubernetes};
+use super::{RestoreArgs, kubernetes, neuvector};
 use crate::error::Result;
 
 /// The options that name another target than a directory.
-pub(super) const OTHERS: [&str; 3] = ["to_kubernetes", "to_vault", "to_consul"];
+pub(super) const OTHERS: [&str; 4] = ["to_kubernetes", "to_vault", "to_consul", "to_neuvector"];
 
 /// Options that only some targets can honour. The environment may have set them for other verbs: then they are passed
 /// over where they have no use.
-const OWN: [(&[&str], &[&str]); 2] = [
-    (&["kubeconfig", "context"], &["to_kubernetes", "to_vault"]),
-    (&["map_namespace", "into_cluster", "socket"], &["to_kubernetes"]),
+const OWN: [(&[&str], &[&str]); 3] = [
+    (&["kubeconfig", "context"], &["to_kubernetes", "to_vault", "to_neuvector"]),
+    (&["into_cluster"], &["to_kubernetes", "to_neuvector"]),
+    (&["map_namespace", "socket"], &["to_kubernetes"]),
 ];
 
 /// The targets that were named, in the order in which they are restored. Files come first: a machine's
@@ -31,8 +33,20 @@ pub(super) fn named(arguments: &RestoreArgs) -> Result<Vec<Box<dyn Target>>> {
         arguments.kubernetes.target()?,
         arguments.consul.target()?,
         arguments.vault.target(arguments.kubernetes.connection())?,
+        arguments.neuvector.target(&arguments.kubernetes)?,
     ];
     Ok(all.into_iter().flatten().collect())
+}
+
+/// Writes out the short names that a target knows, where nothing else can be meant by them.
+pub(super) fn write_out(arguments: &mut RestoreArgs) {
+    let RestoreArgs { to, kubernetes, vault, consul, .. } = &*arguments;
+    let is_alone =
+        to.is_none() && !kubernetes.to_kubernetes && !vault.to_vault && !consul.to_consul;
+    if arguments.neuvector.to_neuvector && is_alone {
+        arguments.include = neuvector::in_full(&arguments.include);
+        arguments.exclude = neuvector::in_full(&arguments.exclude);
+    }
 }
 
 /// Two options that were typed and contradict each other.
@@ -52,6 +66,7 @@ pub(crate) fn home_of(item: &Item, is_other: bool) -> Option<&'static [&'static 
         _ if kubernetes::is_object(item) => &["--to-kubernetes", "--on-conflict", "overwrite"],
         _ if is_record_of(item, Product::Vault) => &["--to-vault", "--on-conflict", "overwrite"],
         _ if is_record_of(item, Product::Consul) => &["--to-consul", "--on-conflict", "overwrite"],
+        _ if is_key(item) => &["--to-neuvector", "--on-conflict", "overwrite"],
         _ => return None,
     };
     Some(if is_other { options } else { &options[..1] })

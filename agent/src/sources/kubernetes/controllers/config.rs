@@ -19,15 +19,7 @@ pub(crate) struct RawController {
     init_config: Option<String>,
     key_secret: Option<String>,
     #[serde(default)]
-    auto_restore: RawAutoRestore,
-}
-
-#[derive(Deserialize, Default)]
-#[serde(rename_all = "snake_case")]
-enum RawAutoRestore {
-    #[default]
-    Never,
-    OnEmpty,
+    auto_restore: AutoRestore,
 }
 
 pub(crate) fn check(
@@ -93,10 +85,7 @@ fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Controlle
     };
     let objects = patterns("objects", raw.objects.unwrap_or(objects));
     let defaults = patterns("defaults", raw.defaults.unwrap_or(defaults));
-    let auto_restore = match raw.auto_restore {
-        RawAutoRestore::Never => AutoRestore::Never,
-        RawAutoRestore::OnEmpty => AutoRestore::OnEmpty,
-    };
+    let auto_restore = raw.auto_restore;
     if auto_restore == AutoRestore::OnEmpty && objects.is_empty() {
         problem("objects", "auto_restore needs to know which objects: name them".to_owned());
     }

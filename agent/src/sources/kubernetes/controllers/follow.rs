@@ -1,6 +1,7 @@
 //! Following one Deployment or StatefulSet: listed once, then watched. Its pods are looked at when
 //! it changed, never else.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -31,11 +32,16 @@ pub(crate) struct Sight {
 
 /// Where the newest sight is put; `None` before the first, and while the server is out of reach.
 #[derive(Clone, Default)]
-pub(crate) struct Seen(Arc<Mutex<Option<Sight>>>);
+pub(crate) struct Seen(Arc<Mutex<Option<Sight>>>, Arc<AtomicU64>);
 
 impl Seen {
     pub(crate) fn get(&self) -> Option<Sight> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// How often the workload was told of.
+    pub(crate) fn changes(&self) -> u64 {
+        self.1.load(Ordering::Relaxed)
     }
 
     fn with(&self, change: impl FnOnce(&mut Option<Sight>)) {
@@ -43,6 +49,7 @@ impl Seen {
     }
 
     fn note(&self, object: Option<&Value>) {
+        self.1.fetch_add(1, Ordering::Relaxed);
         self.with(|seen| {
             let nodes = seen.take().and_then(|sight| sight.nodes);
             *seen = Some(Sight { workload: object.map(Workload::read), nodes });

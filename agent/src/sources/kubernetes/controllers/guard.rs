@@ -1,10 +1,11 @@
 //! Watching over one controller: what people are told of it, and the restore of its objects when it
 //! comes back without. Asks nothing of a cluster in which nothing changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::FutureExt;
 use proto::env::{BoxFuture, Env};
 use proto::v1;
 use proto_types::{Code, FindingKind, Sequence};
@@ -12,6 +13,7 @@ use serde_json::Value;
 
 use super::follow::{self, Seen, Sight};
 use super::holding::Record;
+use super::own::{Answer, OwnState};
 use super::posture::{self, Surroundings};
 use super::restoring::{self, Restored, RestoringError};
 use super::standing::{self, Kept, Memory, Objects, Trouble};
@@ -20,7 +22,7 @@ use super::{AutoRestore, Controller, told};
 use crate::backup::BackupError;
 use crate::kubernetes::config::mirror_of;
 use crate::kubernetes::finding_kinds::CONTROLLER_EMPTY;
-use crate::kubernetes::{KubernetesConfig, Mirror};
+use crate::kubernetes::{Connection, KubernetesConfig, Mirror};
 use crate::local::Local;
 use crate::sources::{Guard, Listener, Watch};
 
@@ -33,17 +35,15 @@ const UNRESTORED_FILE: &str = "unrestored.txt";
 /// One controller that is watched over.
 struct ControllerGuard {
     source: String,
-    kubernetes: KubernetesConfig,
+    connection: Connection,
     controller: Controller,
     state_dir: PathBuf,
     env: Env,
-    mirror: Arc<Mirror>,
+    place: Place,
     seen: Seen,
     memory: Memory,
     /// What points hold of it.
     record: Arc<Record>,
-    /// What was found of its objects, and at which mark of the mirror.
-    objects: Option<((u64, bool), Objects)>,
     trouble: Option<Trouble>,
     /// A restore that was begun and has not ended whole.
     unfinished: Option<Unfinished>,
@@ -59,40 +59,57 @@ struct Failures {
     again: u64,
 }
 
+/// Where a controller keeps what it cannot do without.
+enum Place {
+    /// In objects, of which this hears; with what was found of them, and at which mark of it.
+    Objects(Arc<Mirror>, Option<((u64, bool), Objects)>),
+    /// In itself.
+    Own(Arc<dyn OwnState>, Answer),
+}
+
+impl Place {
+    fn own(&self) -> Option<Arc<dyn OwnState>> {
+        match self {
+            Self::Objects(..) => None,
+            Self::Own(state, _) => Some(state.clone()),
+        }
+    }
+}
+
 /// A guard for each controller that the source's policy names. Blocking.
 pub(crate) fn guards(kubernetes: &KubernetesConfig, watch: &Watch<'_>) -> Vec<Box<dyn Guard>> {
     let Some(mirror) = watch.follower.and_then(mirror_of) else { return Vec::new() };
-    let label = |controller: &Controller| format!("{}/{}", watch.source, controller.name);
-    // Where the agent was stopped in a restore, it goes on.
-    let restored = kubernetes.controllers.iter().filter(|c| c.auto_restore == AutoRestore::OnEmpty);
-    let restored: BTreeSet<String> = restored.map(label).collect();
-    let mut begun = Begun::at(watch.state_dir).of(watch.source, &restored);
+    let mut begun = begun(&kubernetes.controllers, watch);
     let guard = |controller: &Controller| {
-        let (seen, label) = (Seen::default(), label(controller));
-        let (connection, workload) = (kubernetes.connection.clone(), controller.workload.clone());
-        let (clock, stop) = (watch.env.clock.clone(), watch.stop.clone());
-        let task = follow::follow(connection, workload, seen.clone(), clock, stop);
-        watch.env.spawn.task("follow a controller", Box::pin(task));
-        let kept = watch.notes.get(&label).cloned();
-        let kept = kept.and_then(|notes| serde_json::from_value::<Kept>(notes).ok());
-        let kept = kept.unwrap_or_default();
-        Box::new(ControllerGuard {
-            source: watch.source.to_owned(),
-            kubernetes: kubernetes.clone(),
-            controller: controller.clone(),
-            state_dir: watch.state_dir.to_owned(),
-            env: watch.env.clone(),
-            mirror: mirror.clone(),
-            seen,
-            memory: Memory::new(kept),
-            record: Arc::new(Record::new(watch.source, controller, kept.key_secret)),
-            objects: None,
-            trouble: None,
-            unfinished: begun.remove(&label),
-            failures: Failures::default(),
-        }) as Box<dyn Guard>
+        let place = Place::Objects(mirror.clone(), None);
+        Box::new(ControllerGuard::new(controller, &kubernetes.connection, place, &mut begun, watch))
+            as Box<dyn Guard>
     };
     kubernetes.controllers.iter().map(guard).collect()
+}
+
+/// The guard of a controller whose state a source of another kind backs up. Blocking.
+pub(crate) fn of_own_state(
+    controller: &Controller,
+    connection: &Connection,
+    state: Arc<dyn OwnState>,
+    watch: &Watch<'_>,
+) -> Box<dyn Guard> {
+    let (answer, mut begun) = (Answer::default(), begun(std::slice::from_ref(controller), watch));
+    let place = Place::Own(state.clone(), answer.clone());
+    let guard = ControllerGuard::new(controller, connection, place, &mut begun, watch);
+    let asking =
+        watch.stop.clone().run_until_cancelled_owned(answer.keep(state, guard.seen.clone()));
+    watch.env.spawn.task("ask a controller", Box::pin(asking.map(drop)));
+    Box::new(guard)
+}
+
+/// Where the agent was stopped in a restore, it goes on.
+fn begun(controllers: &[Controller], watch: &Watch<'_>) -> BTreeMap<String, Unfinished> {
+    let restored = controllers.iter().filter(|of| of.auto_restore == AutoRestore::OnEmpty);
+    let labels: BTreeSet<String> =
+        restored.map(|of| format!("{}/{}", watch.source, of.name)).collect();
+    Begun::at(watch.state_dir).of(watch.source, &labels)
 }
 
 impl Guard for ControllerGuard {
@@ -120,16 +137,22 @@ impl Guard for ControllerGuard {
         self.trouble = self.memory.look(now, standing::Seen { replicas, objects });
         let label = self.label();
         let restores = self.controller.auto_restore == AutoRestore::OnEmpty;
-        let trouble = self.trouble.map(|trouble| told::of_trouble(trouble, &label, restores));
+        let option = self.place.own().map(|own| own.option());
+        let trouble =
+            self.trouble.map(|trouble| told::of_trouble(trouble, &label, restores, option));
         let mut findings: Vec<v1::Finding> = trouble.into_iter().collect();
         if let Some((point, code)) = self.failures.last {
-            findings.push(told::not_restored(&label, point, code.as_str()));
+            findings.push(told::not_restored(&label, point, code.as_str(), option));
         }
         if let Some(workload) = &workload {
             let init_config = self.controller.init_config.as_ref();
             let around = Surroundings {
                 nodes,
-                init_config: init_config.and_then(|name| self.mirror.has(name)),
+                init_config: match &self.place {
+                    Place::Objects(mirror, _) => init_config.and_then(|name| mirror.has(name)),
+                    Place::Own(..) => holding.init_config,
+                },
+                is_restored: restores && option.is_some(),
                 key_secret: holding.key_secret,
             };
             let weak = posture::weaknesses(workload, around);
@@ -160,14 +183,49 @@ impl Guard for ControllerGuard {
 }
 
 impl ControllerGuard {
+    fn new(
+        controller: &Controller,
+        connection: &Connection,
+        place: Place,
+        begun: &mut BTreeMap<String, Unfinished>,
+        watch: &Watch<'_>,
+    ) -> Self {
+        let (seen, label) = (Seen::default(), format!("{}/{}", watch.source, controller.name));
+        let (clock, stop) = (watch.env.clock.clone(), watch.stop.clone());
+        let workload = controller.workload.clone();
+        let task = follow::follow(connection.clone(), workload, seen.clone(), clock, stop);
+        watch.env.spawn.task("follow a controller", Box::pin(task));
+        let kept = watch.notes.get(&label).cloned();
+        let kept = kept.and_then(|notes| serde_json::from_value::<Kept>(notes).ok());
+        let kept = kept.unwrap_or_default();
+        Self {
+            source: watch.source.to_owned(),
+            connection: connection.clone(),
+            controller: controller.clone(),
+            state_dir: watch.state_dir.to_owned(),
+            env: watch.env.clone(),
+            seen,
+            memory: Memory::new(kept),
+            record: Arc::new(Record::new(watch.source, controller, place.own(), kept.key_secret)),
+            place,
+            trouble: None,
+            unfinished: begun.remove(&label),
+            failures: Failures::default(),
+        }
+    }
+
     /// What is there of its objects; looked for only where anything changed.
     fn objects(&mut self) -> Objects {
-        let mark = self.mirror.mark();
-        match self.objects {
-            Some((known, objects)) if known == mark => objects,
-            Some(_) | None => {
-                let objects = self.mirror.objects(&self.controller);
-                self.objects = Some((mark, objects));
+        match &mut self.place {
+            Place::Objects(mirror, Some((known, objects))) if *known == mirror.mark() => *objects,
+            Place::Objects(mirror, found) => {
+                found.insert((mirror.mark(), mirror.objects(&self.controller))).1
+            }
+            Place::Own(_, answer) => {
+                let objects = answer.get(&self.seen);
+                if objects == Objects::Empty {
+                    self.memory.has_fallen();
+                }
                 objects
             }
         }
@@ -211,7 +269,8 @@ impl ControllerGuard {
             service: service.clone(),
             env: env.clone(),
             source: self.source.clone(),
-            kubernetes: self.kubernetes.clone(),
+            connection: self.connection.clone(),
+            own: self.place.own(),
             controller: self.controller.clone(),
             label: label.clone(),
             point,
@@ -234,10 +293,16 @@ impl ControllerGuard {
         let again = env.clock.elapsed_millis() + pause_millis;
         let last = result.as_ref().err().map(|error| (point, error.code()));
         self.failures = Failures { last, pause_millis, again };
-        self.unfinished = unfinished.or_else(|| before.filter(|_| result.is_err()));
+        // What has a state of its own again is somebody's.
+        let is_own = self.place.own().is_some();
+        let goes_on = last.is_some_and(|(_, code)| !is_own || code != Code::Conflict);
+        self.unfinished = unfinished.or_else(|| before.filter(|_| goes_on));
         match result {
             Ok(Restored { objects, unlike, safety }) => {
-                let finding = told::restored(&label, objects, unlike, point, safety);
+                let finding = match is_own {
+                    true => told::state_restored(&label, unlike, point),
+                    false => told::restored(&label, objects, unlike, point, safety),
+                };
                 announce(service, finding).await;
                 Ok(())
             }
@@ -261,7 +326,12 @@ impl ControllerGuard {
         let Unfinished { point, safety, left, written, .. } = unfinished;
         Some(match left {
             Some(left) => told::restored(&self.label(), written, left.len(), point, safety),
-            None => told::given_up(&self.label(), point, safety),
+            None => told::given_up(
+                &self.label(),
+                point,
+                safety,
+                self.place.own().map(|own| own.option()),
+            ),
         })
     }
 }

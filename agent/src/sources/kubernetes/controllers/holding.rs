@@ -1,11 +1,12 @@
 //! What the newest points hold of a controller: from the manifests that the agent has at hand anyway.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bundle::{Item, ProofState};
 use proto_types::Sequence;
 
 use super::Controller;
+use super::own::{Held, OwnState};
 use crate::sources::{Listener, SeenPoint};
 
 /// What is known of one controller.
@@ -16,6 +17,8 @@ pub(crate) struct Holding {
     /// Whether any point that was seen holds the Secret that opens its data; `None`: no such Secret is
     /// named, or no point was seen.
     pub(crate) key_secret: Option<bool>,
+    /// Of one with a state of its own: whether the newest point holds what it is set up from.
+    pub(crate) init_config: Option<bool>,
 }
 
 impl Holding {
@@ -31,10 +34,15 @@ impl Holding {
             let path = name.path();
             items().any(|item| item.key.path == path)
         });
+        self.take(point.sequence, Held { things: holds, key_secret, init_config: None });
+    }
+
+    fn take(&mut self, point: Sequence, Held { things, key_secret, init_config }: Held) {
         // A point that lacks it takes nothing from those before.
-        self.key_secret = key_secret.map(|is| is || self.key_secret == Some(true));
-        if holds > 0 {
-            self.point = self.point.max(Some((point.sequence, holds)));
+        self.key_secret = self.key_secret.filter(|is| *is).or(key_secret);
+        self.init_config = init_config;
+        if things > 0 {
+            self.point = self.point.max(Some((point, things)));
         }
     }
 }
@@ -43,16 +51,22 @@ impl Holding {
 pub(super) struct Record {
     source: String,
     controller: Controller,
+    own: Option<Arc<dyn OwnState>>,
     holding: Mutex<Holding>,
 }
 
 impl Record {
     /// With what an agent before this one knew.
-    pub(super) fn new(source: &str, controller: &Controller, has_key_secret: bool) -> Self {
-        let has = has_key_secret && controller.key_secret.is_some();
-        let holding = Holding { point: None, key_secret: has.then_some(true) };
+    pub(super) fn new(
+        source: &str,
+        controller: &Controller,
+        own: Option<Arc<dyn OwnState>>,
+        has_key_secret: bool,
+    ) -> Self {
+        let has = has_key_secret && (controller.key_secret.is_some() || own.is_some());
+        let holding = Holding { key_secret: has.then_some(true), ..Holding::default() };
         let (source, controller) = (source.to_owned(), controller.clone());
-        Self { source, controller, holding: Mutex::new(holding) }
+        Self { source, controller, own, holding: Mutex::new(holding) }
     }
 
     pub(super) fn get(&self) -> Holding {
@@ -63,7 +77,10 @@ impl Record {
 impl Listener for Record {
     fn point(&self, point: &SeenPoint) {
         let mut holding = self.holding.lock().unwrap_or_else(PoisonError::into_inner);
-        holding.note(&self.source, &self.controller, point);
+        match &self.own {
+            Some(own) => holding.take(point.sequence, own.held(&point.manifest)),
+            None => holding.note(&self.source, &self.controller, point),
+        }
     }
 }
 
@@ -119,7 +136,7 @@ mod tests {
 
     #[test]
     fn kubernetes_a_key_secret_is_kept_while_any_point_has_it() {
-        let record = Record::new("kubernetes", &controller(), false);
+        let record = Record::new("kubernetes", &controller(), None, false);
         let note = |number, paths: &[&str], state| {
             let manifest = std::sync::Arc::new(manifest(paths, state));
             let (sequence, committed) = (Sequence::new(number), LogTime::ZERO);
@@ -139,6 +156,9 @@ mod tests {
         let away = || ProofState::Failed("out of reach".to_owned());
         assert_eq!(note(3, &["core/ConfigMap/nv/a"], away()), (Some(true), Some((1, 1))));
         // Seen by an agent before this one.
-        assert_eq!(Record::new("kubernetes", &controller(), true).get().key_secret, Some(true));
+        assert_eq!(
+            Record::new("kubernetes", &controller(), None, true).get().key_secret,
+            Some(true)
+        );
     }
 }

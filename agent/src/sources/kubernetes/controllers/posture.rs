@@ -15,6 +15,8 @@ pub(crate) struct Surroundings {
     pub(crate) init_config: Option<bool>,
     /// Whether any point holds the Secret that opens its data.
     pub(crate) key_secret: Option<bool>,
+    /// Whether the agent brings its own state back by itself, as a volume would.
+    pub(crate) is_restored: bool,
 }
 
 /// What is weak.
@@ -42,7 +44,7 @@ pub(crate) fn weaknesses(workload: &Workload, around: Surroundings) -> Vec<Weakn
         (runs && workload.desired < REPLICAS_MIN, Weakness::FewReplicas),
         (one_node, Weakness::OneNode),
         (!workload.spreads, Weakness::NotSpread),
-        (!workload.has_volume, Weakness::NoVolume),
+        (!workload.has_volume && !around.is_restored, Weakness::NoVolume),
         (around.init_config == Some(false), Weakness::NoInitConfig),
         (around.key_secret == Some(false), Weakness::KeySecretNotKept),
     ]
@@ -65,8 +67,12 @@ mod tests {
             has_volume: true,
             selector: String::new(),
         };
-        let all_good =
-            Surroundings { nodes: Some((3, 3)), init_config: Some(true), key_secret: Some(true) };
+        let all_good = Surroundings {
+            nodes: Some((3, 3)),
+            init_config: Some(true),
+            key_secret: Some(true),
+            is_restored: false,
+        };
         let workload = |change: &dyn Fn(&mut Workload)| {
             let mut changed = good.clone();
             change(&mut changed);
@@ -80,6 +86,11 @@ mod tests {
             (workload(&|w| w.desired = 0), all_good, vec![]),
             (workload(&|w| w.spreads = false), all_good, vec![W::NotSpread]),
             (workload(&|w| w.has_volume = false), all_good, vec![W::NoVolume]),
+            (
+                workload(&|w| w.has_volume = false),
+                Surroundings { is_restored: true, ..all_good },
+                vec![],
+            ),
             (good.clone(), Surroundings { nodes: Some((1, 3)), ..all_good }, vec![W::OneNode]),
             (good.clone(), Surroundings { nodes: Some((1, 1)), ..all_good }, vec![]),
             (

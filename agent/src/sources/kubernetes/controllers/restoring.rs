@@ -2,6 +2,8 @@
 //! Lease, then the objects, phase by phase; before each the Lease and the agent's epoch are proved
 //! anew (invariant E1).
 
+mod state;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,12 +14,13 @@ use proto::v1::ReadPurpose;
 use proto_types::{Code, Sequence, SessionId, count};
 use tokio::runtime::Handle;
 
+use super::own::OwnState;
 use super::unfinished::{Begun, Unfinished};
 use crate::backup::{Access, BackupError, tell};
 use crate::home::HomeError;
 use crate::kubernetes::controllers::lease::{Lease, LeaseError};
 use crate::kubernetes::restore::{Cluster, PlannedObject, PointObjects};
-use crate::kubernetes::{Api, ApiFailure, Controller, KubernetesConfig};
+use crate::kubernetes::{Api, ApiFailure, Connection, Controller};
 use crate::local::Local;
 use crate::opened::{OpenedPoint, Opener, PointError};
 use crate::point_store::{FleetPointStore, PointSelector, SharedStore, StoreError};
@@ -95,7 +98,9 @@ pub(super) struct Work {
     pub(super) service: Local,
     pub(super) env: Env,
     pub(super) source: String,
-    pub(super) kubernetes: KubernetesConfig,
+    pub(super) connection: Connection,
+    /// None: its objects are all that it has.
+    pub(super) own: Option<Arc<dyn OwnState>>,
     pub(super) controller: Controller,
     /// What findings and notes call it.
     pub(super) label: String,
@@ -128,14 +133,21 @@ impl Work {
     }
 
     async fn restore_here(&mut self) -> Result<Restored, RestoringError> {
-        let safety = self.service.back_up_all().await?;
+        let safety = match self.own {
+            // No backup gets into one that is empty: a safety file is made of it.
+            Some(_) => self.point,
+            None => Sequence::new(self.service.back_up_all().await?.sequence),
+        };
         let access = self.service.access().await.ok_or(BackupError::Lost)?;
-        let api = Api::connect(&self.kubernetes.connection).await?;
+        let api = Api::connect(&self.connection).await?;
         // A machine that was cloned has the same instance: only one of the two may hold the Lease.
         let holder = format!("{}/{}", access.instance, SessionId::random(&*self.env.random));
         let lease = Lease::take(&api, holder, access.epoch, &self.env).await?;
         let guarded = Guarded { lease: tokio::sync::Mutex::new(lease), access };
-        let done = self.restore_under(&guarded, Sequence::new(safety.sequence)).await;
+        let done = match self.own.clone() {
+            Some(own) => self.restore_state(&guarded, &*own).await,
+            None => self.restore_under(&guarded, safety).await,
+        };
         guarded.lease.into_inner().end().await;
         done
     }
@@ -193,7 +205,7 @@ impl Work {
         first: &OpenedPoint,
     ) -> Result<Restored, RestoringError> {
         let cluster = Cluster {
-            connection: self.kubernetes.connection.clone(),
+            connection: self.connection.clone(),
             namespaces: Default::default(),
             into_cluster: None,
         };
@@ -245,7 +257,8 @@ impl Work {
             let is_again = unfinished.tries > 1;
             for object in &mut plan.objects {
                 let is_default = self.controller.defaults.matches(object.path.as_bytes());
-                let gives_way = is_default && !(is_again && before.has_other(object));
+                let gives_way =
+                    is_default && !object.is_swapped() && !(is_again && before.has_other(object));
                 let action = match object.was_ending() {
                     // Nobody is there to ask for what was being deleted.
                     true => Action::Skip,

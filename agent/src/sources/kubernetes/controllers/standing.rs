@@ -152,6 +152,11 @@ impl Memory {
         self.hold_fewer(now);
     }
 
+    /// It was away, whether that was seen or not: nobody takes away the state of one that runs.
+    pub(crate) const fn has_fallen(&mut self) {
+        (self.away, self.kept.taken_away) = (true, false);
+    }
+
     fn hold_fewer(&mut self, now: u64) {
         if let Some((_, _, since)) = &mut self.fewer {
             *since = now;

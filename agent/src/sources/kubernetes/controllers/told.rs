@@ -9,6 +9,8 @@ use super::standing::Trouble;
 use crate::findings::{raise, raise_as};
 use crate::kubernetes::finding_kinds as kinds;
 
+const TO_CLUSTER: &str = "--to-kubernetes";
+
 /// Findings about one controller that are over when its trouble is.
 pub(crate) const KINDS: [&FindingKind; 10] = [
     &kinds::CONTROLLER_MISSING,
@@ -23,8 +25,14 @@ pub(crate) const KINDS: [&FindingKind; 10] = [
     &kinds::CONTROLLER_KEY_SECRET_NOT_KEPT,
 ];
 
-/// What is said of a controller that does not run, or runs without its objects.
-pub(crate) fn of_trouble(trouble: Trouble, subject: &str, restores: bool) -> v1::Finding {
+/// What is said of a controller that does not run, or runs without its objects. `option`: that of `restore` for one
+/// with a state of its own.
+pub(crate) fn of_trouble(
+    trouble: Trouble,
+    subject: &str,
+    restores: bool,
+    option: Option<&str>,
+) -> v1::Finding {
     match trouble {
         Trouble::Missing => raise(
             &kinds::CONTROLLER_MISSING,
@@ -37,9 +45,15 @@ pub(crate) fn of_trouble(trouble: Trouble, subject: &str, restores: bool) -> v1:
             "replicas are desired and none was ready for 15 s and more",
         ),
         Trouble::Empty(point) => {
-            let message =
-                format!("it runs again, and its objects are gone; point {point} holds them");
-            let mut finding = raise(&kinds::CONTROLLER_EMPTY, subject, message);
+            let message = match option {
+                Some(_) => {
+                    format!("it runs again, and its configuration is gone; point {point} holds it")
+                }
+                None => {
+                    format!("it runs again, and its objects are gone; point {point} holds them")
+                }
+            };
+            let mut finding = by(option, raise(&kinds::CONTROLLER_EMPTY, subject, message));
             if restores {
                 finding.remedy =
                     "the agent restores them by itself; nothing is to be done unless this stays"
@@ -48,6 +62,24 @@ pub(crate) fn of_trouble(trouble: Trouble, subject: &str, restores: bool) -> v1:
             finding
         }
     }
+}
+
+/// With the option of `restore` that is right for this controller.
+fn by(option: Option<&str>, finding: v1::Finding) -> v1::Finding {
+    let remedy = finding.remedy.replace(TO_CLUSTER, option.unwrap_or(TO_CLUSTER));
+    v1::Finding { remedy, ..finding }
+}
+
+/// What is said of a state of its own that the agent restored by itself. A person clears it.
+pub(crate) fn state_restored(subject: &str, unlike: usize, from: Sequence) -> v1::Finding {
+    let (severity, result) = match unlike {
+        0 => (Severity::Warning, "and found it equal".to_owned()),
+        unlike => (Severity::Critical, format!("and {unlike} items are not as that has them")),
+    };
+    let message = format!(
+        "it came back empty: the agent restored its configuration from point {from}, {result}"
+    );
+    raise_as(&kinds::CONTROLLER_RESTORED, severity, subject, message)
 }
 
 /// What is said of a restore that the agent did by itself. A person clears it.
@@ -70,7 +102,12 @@ pub(crate) fn restored(
 }
 
 /// What is said of one that was broken off, and is not tried any more.
-pub(crate) fn given_up(subject: &str, from: Sequence, safety: Sequence) -> v1::Finding {
+pub(crate) fn given_up(
+    subject: &str,
+    from: Sequence,
+    safety: Sequence,
+    option: Option<&str>,
+) -> v1::Finding {
     let message = format!(
         "it came back without its objects, and the agent could not restore all of them from point {from}: \
          nobody knows which are missing; what was there before is in point {safety}"
@@ -80,14 +117,19 @@ pub(crate) fn given_up(subject: &str, from: Sequence, safety: Sequence) -> v1::F
         "`strongroom restore --to-kubernetes --point` with that point brings back what is missing; then \
          `strongroom finding clear`"
             .to_owned();
-    finding
+    by(option, finding)
 }
 
 /// What is said of one that could not be done, or not whole. Its reason may name objects: a file beside the
 /// agent's keys has it.
-pub(crate) fn not_restored(subject: &str, from: Sequence, code: &str) -> v1::Finding {
+pub(crate) fn not_restored(
+    subject: &str,
+    from: Sequence,
+    code: &str,
+    option: Option<&str>,
+) -> v1::Finding {
     let message = format!("its objects could not all be restored from point {from}: {code}");
-    raise(&kinds::CONTROLLER_RESTORE_FAILED, subject, message)
+    by(option, raise(&kinds::CONTROLLER_RESTORE_FAILED, subject, message))
 }
 
 /// What is said of a weakness.
@@ -126,9 +168,9 @@ mod tests {
     fn kubernetes_findings_of_controllers_are_whole_and_their_kinds_are_known() {
         let mut found = Vec::new();
         for trouble in [Trouble::Missing, Trouble::Stopped, Trouble::Empty(Sequence::new(7))] {
-            found.push(of_trouble(trouble, "nv", false));
+            found.push(of_trouble(trouble, "nv", false, None));
         }
-        found.push(not_restored("nv", Sequence::new(7), "PARTIAL"));
+        found.push(not_restored("nv", Sequence::new(7), "PARTIAL", None));
         for weakness in [
             Weakness::FewReplicas,
             Weakness::OneNode,
@@ -143,7 +185,8 @@ mod tests {
         assert_eq!(names, KINDS.map(|kind| kind.name));
         found.extend([
             restored("nv", 3, 1, Sequence::new(7), Sequence::new(9)),
-            given_up("nv", Sequence::new(7), Sequence::new(9)),
+            given_up("nv", Sequence::new(7), Sequence::new(9), None),
+            state_restored("nv", 1, Sequence::new(7)),
         ]);
         for finding in found {
             assert!((1..512).contains(&finding.message.len()), "{finding:?}");

@@ -10,6 +10,11 @@ pub(crate) struct Vendor {
     pub(crate) key_secret: String,
 }
 
+/// What NeuVector's chart calls the Deployment of its controllers, their pods, and the Secret with their keys.
+pub(crate) const NEUVECTOR_WORKLOAD: &str = "neuvector-controller-pod";
+pub(crate) const NEUVECTOR_LABELS: &str = "app=neuvector-controller-pod";
+pub(crate) const NEUVECTOR_STORE_SECRET: &str = agent_neuvector::SECRET_NAME;
+
 /// The vendors that are known by name.
 pub(crate) const KNOWN: [&str; 1] = ["neuvector"];
 
@@ -23,18 +28,18 @@ pub(crate) fn vendor(name: &str, namespace: &str) -> Option<Vendor> {
         "neuvector" => Some(Vendor {
             objects: vec![
                 "neuvector.com/**".to_owned(),
-                secret("neuvector-store-secret"),
+                secret(NEUVECTOR_STORE_SECRET),
                 secret("neuvector-init"),
                 map("neuvector-init"),
                 map("neuvector-custom-rules"),
             ],
             defaults: vec![
-                secret("neuvector-store-secret"),
+                secret(NEUVECTOR_STORE_SECRET),
                 secret("neuvector-init"),
                 map("neuvector-init"),
             ],
             init_config: map("neuvector-init"),
-            key_secret: secret("neuvector-store-secret"),
+            key_secret: secret(NEUVECTOR_STORE_SECRET),
         }),
         _ => None,
     }

@@ -11,7 +11,7 @@ use super::compare::{self, Live, Seen};
 use super::copies::{self, Moves};
 use super::{
     KubeError, KubeOptions, added, bound, guards, namespaces, needed, own_rights, runs, status,
-    tokens, unwanted, volume_snapshots, volumes,
+    swapped, tokens, unwanted, volume_snapshots, volumes,
 };
 use crate::kubernetes::api::Api;
 use crate::kubernetes::decide::{self, Found, decide};
@@ -261,6 +261,7 @@ pub(super) async fn plan(
     }
     volume_snapshots::leave_out(&mut objects, &left, !options.choice.include.is_empty());
     runs::leave_out(&mut objects, &as_content, &options.choice.include);
+    swapped::leave_out(&api, &mut objects, &options.choice.include).await;
     unwanted::leave_out(&mut objects, !options.choice.include.is_empty());
     if options.choice.include.is_empty() {
         bound::leave_out(point, options, &mut objects, &pods).await?;

@@ -1,0 +1,57 @@
+//! Which point has things as they were before they were all lost. Pure.
+
+use proto_types::Sequence;
+
+use super::Seen;
+
+/// What went within so long of the rest went with it, and was not deleted on purpose.
+const FALL_MILLIS: u64 = 60_000;
+
+/// Of points, newest first, the last that has any; or one shortly before it that has more, for points follow each
+/// deletion within seconds.
+#[must_use]
+pub fn last_before_loss(seen: &[Seen]) -> Option<Sequence> {
+    let points =
+        seen.iter().map(|of| (of.info.sequence, of.info.taken_ms.as_millis(), of.items.len()));
+    of_counts(points)
+}
+
+fn of_counts(points: impl Iterator<Item = (Sequence, u64, usize)>) -> Option<Sequence> {
+    let mut points = points.peekable();
+    let mut lost_at = None;
+    while let Some((_, taken, _)) = points.next_if(|(.., items)| *items == 0) {
+        lost_at = Some(taken);
+    }
+    let mut best = points.next()?;
+    for older in points {
+        let is_of_fall =
+            lost_at.is_some_and(|lost_at| lost_at.saturating_sub(best.1) <= FALL_MILLIS);
+        if older.2 <= best.2 || !is_of_fall {
+            break;
+        }
+        best = older;
+    }
+    Some(best.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn points_that_were_made_while_things_went_one_by_one_are_passed_over() {
+        for (seconds_and_items, expected) in [
+            (&[(900, 0), (800, 0), (798, 2), (795, 7), (100, 9), (50, 3)][..], Some(4)),
+            // Somebody deleted two, long before the rest went.
+            (&[(800, 0), (300, 7), (100, 9)], Some(1)),
+            // No point saw the loss.
+            (&[(800, 7), (799, 9)], Some(0)),
+            (&[(800, 0)], None),
+        ] {
+            let points = seconds_and_items.iter().zip(0..);
+            let points =
+                points.map(|((at, items), number)| (Sequence::new(number), at * 1000, *items));
+            assert_eq!(of_counts(points), expected.map(Sequence::new), "{seconds_and_items:?}");
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! What sources of other kinds ask a cluster about an application: its few pods, and whether it has any custom resource.
+
+use ::kube::api::{DeleteParams, ListParams, Request};
+use serde_json::Value;
+
+use super::api::{Api, ApiFailure, Asked};
+use super::kinds::Kinds;
+
+impl Api {
+    /// Those with these labels.
+    pub(crate) async fn pods(
+        &self,
+        namespace: &str,
+        labels: &str,
+    ) -> Result<Vec<Value>, ApiFailure> {
+        let asked = Asked { verb: "list", resource: format!("pods ({namespace})") };
+        let list = || pods_in(namespace).list(&ListParams::default().labels(labels));
+        let mut found: Value = self.soon(async |api| api.ask(&asked, list).await).await?;
+        Ok(serde_json::from_value(found["items"].take()).unwrap_or_default())
+    }
+
+    /// Deletes them in one call and without a grace period, so that none that follows them finds one of them.
+    pub(crate) async fn delete_pods(
+        &self,
+        namespace: &str,
+        labels: &str,
+    ) -> Result<(), ApiFailure> {
+        let asked = Asked { verb: "deletecollection", resource: format!("pods ({namespace})") };
+        let (how, which) =
+            (DeleteParams::default().grace_period(0), ListParams::default().labels(labels));
+        self.ask::<Value>(&asked, || pods_in(namespace).delete_collection(&how, &which))
+            .await
+            .map(drop)
+    }
+
+    /// Whether there is an object of any kind of this group.
+    pub(crate) async fn has_objects_of(&self, group: &str) -> Result<bool, ApiFailure> {
+        let kinds = Kinds::discover(self).await?;
+        for kind in kinds.listable().filter(|kind| kind.name.group == group) {
+            let asked = Asked { verb: "list", resource: format!("{}.{group}", kind.plural) };
+            let url = format!("/apis/{}/{}", kind.api_version(), kind.plural);
+            let list = || Request::new(url.clone()).list(&ListParams::default().limit(1));
+            if self.ask::<Value>(&asked, list).await?["items"][0].is_object() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn pods_in(namespace: &str) -> Request {
+    Request::new(format!("/api/v1/namespaces/{namespace}/pods"))
+}

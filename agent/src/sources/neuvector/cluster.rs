@@ -1,0 +1,204 @@
+//! What a cluster has of a NeuVector: the pods of its controllers, and its Secrets. Names are those of the vendor's chart.
+
+use agent_neuvector::{SECRET_NAME, StoreSecret, Version};
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use super::api::Controller;
+use crate::archives::{Endpoint, Miss, ServerError};
+use crate::kubernetes::controllers::vendor::{NEUVECTOR_LABELS, NEUVECTOR_WORKLOAD};
+use crate::kubernetes::{Api, ApiFailure, Connection, OwnSecret, SecretData, SecretPlace};
+
+pub(super) const CERTIFICATE_SECRET: &str = "neuvector-controller-secret";
+pub(super) const BOOTSTRAP_SECRET: &str = "neuvector-bootstrap-secret";
+/// The group of its custom resources.
+pub(super) const GROUP: &str = "neuvector.com";
+/// The ConfigMap and the Secret that it is set up from.
+pub(super) const INIT: &str = "neuvector-init";
+pub(super) const CUSTOM_RULES: &str = "neuvector-custom-rules";
+const PORT: u16 = 10443;
+
+/// How controllers are found and known.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Route {
+    pub(super) namespace: String,
+    /// None: those of their pods.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) addresses: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) certificate_secret: Option<String>,
+    /// PEM; none: they show the certificate of that Secret.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ca: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) server_name: Option<String>,
+}
+
+/// The pod of a controller.
+pub(super) struct Pod {
+    pub(super) uid: String,
+    /// None while it is not ready, or ends.
+    pub(super) address: Option<String>,
+    pub(super) made: Option<Timestamp>,
+    /// By the tag of its image.
+    pub(super) release: Option<Version>,
+}
+
+impl Pod {
+    fn of(pod: &Value) -> Self {
+        let list = |of: &Value| of.as_array().cloned().unwrap_or_default();
+        let is_ready = |of: &Value| of["type"] == "Ready" && of["status"] == "True";
+        let runs = pod["metadata"]["deletionTimestamp"].is_null()
+            && list(&pod["status"]["conditions"]).iter().any(is_ready);
+        let containers = list(&pod["spec"]["containers"]);
+        let own = containers.iter().find(|of| of["name"] == NEUVECTOR_WORKLOAD);
+        let own = own.or(containers.first()).cloned().unwrap_or_default();
+        let port = list(&own["env"]).into_iter().find(|of| of["name"] == "CTRL_SERVER_PORT");
+        let port = port.and_then(|port| port["value"].as_str()?.parse().ok()).unwrap_or(PORT);
+        let ip = pod["status"]["podIP"].as_str().and_then(|ip| ip.parse().ok()).filter(|_| runs);
+        Self {
+            uid: pod["metadata"]["uid"].as_str().unwrap_or_default().to_owned(),
+            address: ip.map(|ip| format!("https://{}", std::net::SocketAddr::new(ip, port))),
+            made: pod["metadata"]["creationTimestamp"].as_str().and_then(|at| at.parse().ok()),
+            release: own["image"].as_str().and_then(Version::of_image),
+        }
+    }
+}
+
+/// The store Secret as a cluster has it.
+pub(super) struct LiveSecret {
+    pub(super) secret: StoreSecret,
+    /// When somebody wrote it last.
+    pub(super) written: Option<Timestamp>,
+}
+
+impl From<ApiFailure> for Miss {
+    fn from(failure: ApiFailure) -> Self {
+        Self::Other(failure.code(), failure.to_string())
+    }
+}
+
+/// A NeuVector in its cluster.
+pub(super) struct Cluster {
+    pub(super) api: Api,
+    pub(super) connection: Connection,
+    pub(super) route: Route,
+}
+
+impl Cluster {
+    pub(super) async fn of_agent(connection: Connection, route: Route) -> Result<Self, ApiFailure> {
+        Ok(Self { api: Api::connect_agent(&connection).await?, connection, route })
+    }
+
+    pub(super) async fn pods(&self) -> Result<Vec<Pod>, ApiFailure> {
+        let pods = self.api.pods(&self.route.namespace, NEUVECTOR_LABELS).await?;
+        Ok(pods.iter().map(Pod::of).collect())
+    }
+
+    pub(super) async fn delete_pods(&self) -> Result<(), ApiFailure> {
+        self.api.delete_pods(&self.route.namespace, NEUVECTOR_LABELS).await
+    }
+
+    /// Whether its Deployment is there and wants pods.
+    pub(super) async fn is_wanted(&self) -> Result<bool, ApiFailure> {
+        let name = [&*self.route.namespace, NEUVECTOR_WORKLOAD];
+        let found: Option<Value> = self.api.object("apps/v1", "deployments", name).await?;
+        Ok(found.is_some_and(|deployment| deployment["spec"]["replicas"] != 0))
+    }
+
+    /// Those that are ready; at the addresses that somebody named, if a pod is.
+    pub(super) async fn controllers(&self, pods: &[Pod]) -> Result<Vec<Controller>, Miss> {
+        let ready: Vec<String> = pods.iter().filter_map(|pod| pod.address.clone()).collect();
+        if ready.is_empty() {
+            return Ok(Vec::new());
+        }
+        let Route { addresses, ca, server_name, .. } = self.route.clone();
+        let pin = if ca.is_none() { Some(self.certificate().await?) } else { None };
+        let endpoint = Endpoint { ca, server_name, pin, ..Endpoint::default() };
+        let mut controllers = Vec::new();
+        for address in if addresses.is_empty() { ready } else { addresses } {
+            controllers.push(Controller::new(&endpoint.at(&address)).await?);
+        }
+        Ok(controllers)
+    }
+
+    /// Why there is no controller.
+    pub(super) fn none_runs(&self) -> String {
+        let namespace = &self.route.namespace;
+        format!("no pod with the label {NEUVECTOR_LABELS} is ready in the namespace {namespace}")
+    }
+
+    async fn secret(&self, name: &str) -> Result<Option<Secret>, ApiFailure> {
+        self.api.object("v1", "secrets", [&self.route.namespace, name]).await
+    }
+
+    async fn text(
+        &self,
+        name: &str,
+        keys: &[&str],
+    ) -> Result<Option<Zeroizing<String>>, ApiFailure> {
+        let mut data = self.secret(name).await?.and_then(|secret| secret.data).unwrap_or_default();
+        let bytes = keys.iter().find_map(|key| data.remove(*key));
+        Ok(bytes.and_then(|bytes| String::from_utf8(bytes.0).ok()).map(Zeroizing::new))
+    }
+
+    async fn certificate(&self) -> Result<String, Miss> {
+        let name = self.route.certificate_secret.as_deref().unwrap_or(CERTIFICATE_SECRET);
+        let found = self.text(name, &["ssl-cert.pem", "tls.crt", "tls.pem"]).await?;
+        let missing = || {
+            ServerError::Config(format!(
+                "the Secret {}/{name} has no certificate by which to know the controllers: name the one that \
+                 they use as certificate_secret, or their CA",
+                self.route.namespace
+            ))
+        };
+        Ok(found.ok_or_else(missing)?.to_string())
+    }
+
+    /// The password of `admin` in a new installation.
+    pub(super) async fn bootstrap_password(&self) -> Result<Option<Zeroizing<String>>, ApiFailure> {
+        self.text(BOOTSTRAP_SECRET, &["bootstrapPassword"]).await
+    }
+
+    pub(super) async fn store_secret(&self) -> Result<Option<LiveSecret>, ApiFailure> {
+        Ok(self.secret(SECRET_NAME).await?.map(|found| {
+            let managers = found.metadata.managed_fields.iter().flatten();
+            let times = managers.filter_map(|manager| manager.time.as_ref());
+            let written = times.chain(&found.metadata.creation_timestamp).map(|at| at.0).max();
+            LiveSecret { secret: of_data(&found.data.unwrap_or_default()), written }
+        }))
+    }
+
+    /// Adds keys to the store Secret. Where one of their numbers is another key there, they take the place of all if
+    /// `may_replace`, and else nothing is written and this says the number.
+    pub(super) async fn put_keys(
+        &self,
+        keys: &StoreSecret,
+        may_replace: bool,
+    ) -> Result<Result<(), u32>, ApiFailure> {
+        let (connection, namespace) = (self.connection.clone(), self.route.namespace.clone());
+        let place = SecretPlace { connection, namespace, name: SECRET_NAME.to_owned() };
+        let clash = std::cell::Cell::new(None);
+        let put = |data: &mut SecretData| {
+            clash.set(of_data(data).union(keys).err());
+            match clash.get() {
+                Some(_) if may_replace => data.clear(),
+                Some(_) => return,
+                None => {}
+            }
+            data.extend(
+                keys.keys().map(|(number, key)| (number.to_string(), ByteString(key.into()))),
+            );
+        };
+        OwnSecret::at(self.api.clone(), &place).update(put).await?;
+        Ok(clash.get().filter(|_| !may_replace).map_or(Ok(()), Err))
+    }
+}
+
+fn of_data(data: &SecretData) -> StoreSecret {
+    StoreSecret::of(data.iter().map(|(name, bytes)| (name.as_str(), &bytes.0[..])))
+}

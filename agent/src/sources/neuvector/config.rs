@@ -1,0 +1,192 @@
+//! A NeuVector as a source in `agent.toml`.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use agent_neuvector::{Opener, SECRET_NAME};
+use futures::TryFutureExt;
+use proto_types::check_cluster_name;
+use serde::Deserialize;
+use toml::de::Error;
+
+use super::cluster::Route;
+use super::{finding_kinds, source, take, troubles, watch};
+use crate::archives::{Addresses, Endpoint, Patience, ServerError, TlsFiles};
+use crate::kubernetes::{AutoRestore, Connection, SecretPlace, connection_of};
+use crate::sources::{
+    Guard, Kind, Opening, Said, Settings, Source, SourceConfig, SourceError, Table, Watch,
+};
+
+/// The controllers of one NeuVector.
+pub(crate) const KIND: Kind = Kind {
+    name: "neuvector",
+    read,
+    troubles: &troubles::ALL,
+    items: None,
+    parts: None,
+    identity: None,
+    findings: finding_kinds::ALL,
+};
+
+/// An import ends within this, and other sources wait meanwhile.
+const WAIT_SECONDS: u64 = 30;
+
+/// A NeuVector as a source.
+#[derive(Clone)]
+pub struct NeuVectorConfig {
+    connection: Option<Connection>,
+    pub(super) namespace: String,
+    addresses: Vec<String>,
+    pub(super) tls: TlsFiles,
+    pub(super) certificate_secret: Option<String>,
+    pub(super) api_key_file: PathBuf,
+    pub(super) admin_key_file: Option<PathBuf>,
+    pub(super) is_policy_only: bool,
+    pub(super) auto_restore: AutoRestore,
+    pub(super) patience: Patience,
+    pub(super) slow: Duration,
+    /// With the keys of the fields that the last backup opened.
+    pub(super) opener: Arc<Mutex<Opener>>,
+}
+
+impl std::fmt::Debug for NeuVectorConfig {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("NeuVectorConfig").field(&self.namespace).finish()
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Keys {
+    kubeconfig: Option<PathBuf>,
+    context: Option<String>,
+    namespace: Option<String>,
+    address: Option<Addresses>,
+    certificate_secret: Option<String>,
+    ca: Option<PathBuf>,
+    server_name: Option<String>,
+    api_key_file: Option<PathBuf>,
+    admin_key_file: Option<PathBuf>,
+    #[serde(default)]
+    sections: Sections,
+    #[serde(default)]
+    auto_restore: AutoRestore,
+    wait_seconds: Option<u64>,
+    slow_seconds: Option<u64>,
+}
+
+#[derive(Deserialize, Default, PartialEq)]
+#[serde(rename_all = "snake_case")]
+enum Sections {
+    #[default]
+    All,
+    Policy,
+}
+
+fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
+    let keys: Keys = table.keys()?;
+    let addresses = Addresses::checked(keys.address, table);
+    let namespace = keys.namespace.unwrap_or_else(|| "neuvector".to_owned());
+    let is_policy_only = keys.sections == Sections::Policy;
+    let restores = keys.auto_restore == AutoRestore::OnEmpty;
+    let is_clear = |address: &String| address.trim().to_lowercase().starts_with("http:");
+    let problems = [
+        // The same rule.
+        (check_cluster_name(&namespace).is_err(), "namespace", "that is no name of a namespace"),
+        (addresses.iter().any(is_clear), "address", "NeuVector speaks https only"),
+        (
+            keys.api_key_file.is_none(),
+            "api_key_file",
+            "name a file with an API key of the role reader",
+        ),
+        (
+            keys.context.is_some() && keys.kubeconfig.is_none(),
+            "context",
+            "it needs a kubeconfig: add one",
+        ),
+        (keys.server_name.is_some() && keys.ca.is_none(), "server_name", "it goes with `ca`"),
+        (
+            keys.certificate_secret.is_some() && keys.ca.is_some(),
+            "ca",
+            "give it or certificate_secret, not both",
+        ),
+        (
+            is_policy_only && restores,
+            "auto_restore",
+            "the policy alone has no user and no API key: use sections = \"all\"",
+        ),
+        (keys.slow_seconds == Some(0), "slow_seconds", "0: use 1 or more"),
+    ];
+    for (_, key, words) in problems.into_iter().filter(|(is, ..)| *is) {
+        table.problem(key, words);
+    }
+    let [kubeconfig, api_key_file, admin_key_file] =
+        [keys.kubeconfig, keys.api_key_file, keys.admin_key_file]
+            .map(|path| Some(table.base.join(path?)));
+    let tls = TlsFiles { ca: keys.ca, server_name: keys.server_name, ..TlsFiles::default() };
+    Ok(Arc::new(NeuVectorConfig {
+        connection: kubeconfig
+            .is_some()
+            .then_some(Connection { kubeconfig, context: keys.context }),
+        namespace,
+        addresses,
+        tls: tls.checked(table),
+        certificate_secret: keys.certificate_secret,
+        api_key_file: api_key_file.unwrap_or_default(),
+        admin_key_file,
+        is_policy_only,
+        auto_restore: keys.auto_restore,
+        patience: Patience::checked(keys.wait_seconds.or(Some(WAIT_SECONDS)), None, table),
+        slow: keys.slow_seconds.map_or(take::LOCK_WAIT, Duration::from_secs),
+        opener: Arc::default(),
+    }))
+}
+
+impl NeuVectorConfig {
+    /// Its cluster: the one that it names, or that of the agent's only Kubernetes source, or the one that the agent
+    /// runs in.
+    #[must_use]
+    pub fn connection(&self, sources: &[SourceConfig]) -> Connection {
+        connection_of(self.connection.as_ref(), sources)
+    }
+
+    pub(super) fn route(&self) -> Result<Route, ServerError> {
+        let Endpoint { ca, server_name, .. } = self.tls.over(Endpoint::default())?;
+        let (namespace, addresses) = (self.namespace.clone(), self.addresses.clone());
+        let certificate_secret = self.certificate_secret.clone();
+        Ok(Route { namespace, addresses, certificate_secret, ca, server_name })
+    }
+}
+
+impl Settings for NeuVectorConfig {
+    fn say(&self, said: &mut Said) {
+        let Connection { kubeconfig, context } = self.connection.clone().unwrap_or_default();
+        said.is("kubeconfig", kubeconfig.unwrap_or_default());
+        said.is("context", context.unwrap_or_default());
+        said.is("namespace", &self.namespace);
+        self.addresses.iter().for_each(|address| said.is("address", address));
+        self.tls.say(said);
+        said.is("certificate_secret", self.certificate_secret.as_deref().unwrap_or_default());
+        said.is("api_key_file", &self.api_key_file);
+        said.is("admin_key_file", self.admin_key_file.clone().unwrap_or_default());
+        said.is("sections", if self.is_policy_only { "policy" } else { "" });
+    }
+
+    fn is_costly(&self) -> bool {
+        true
+    }
+
+    fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError> {
+        opening.run(name, source::take(name, self, opening).map_err(|miss| miss.of_source(name)))
+    }
+
+    fn key_secret(&self, opening: &Opening<'_>) -> Option<SecretPlace> {
+        let (connection, namespace) = (self.connection(opening.sources), self.namespace.clone());
+        Some(SecretPlace { connection, namespace, name: SECRET_NAME.to_owned() })
+    }
+
+    fn guards(&self, watch: &Watch<'_>) -> Vec<Box<dyn Guard>> {
+        vec![watch::guard(self, watch)]
+    }
+}

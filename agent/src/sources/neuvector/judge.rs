@@ -1,0 +1,89 @@
+//! What is to be told of the store Secret, and of the admin's API key. Pure.
+
+use std::collections::BTreeMap;
+
+use agent_neuvector::{Shut, Standing, StoreSecret, Verdict};
+
+use super::items::Installation;
+use super::troubles as trouble;
+use crate::sources::Trouble;
+
+/// A point is of use for longer than this, and its key should be.
+const KEY_LASTS_SECONDS: u64 = 30 * 24 * 60 * 60;
+
+/// What a backup saw of the store Secret.
+pub(super) enum Sight {
+    Forbidden,
+    /// It is not there, or has no key.
+    Absent,
+    Read(StoreSecret),
+}
+
+/// What follows from it.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Judged {
+    pub(super) troubles: Vec<Trouble>,
+    /// Whether the last point's Secret is kept in its place: that may open what this does not.
+    pub(super) keeps_last: bool,
+}
+
+/// `last`: the marks of the last point's Secret. `is_needed`: whether the version has one.
+pub(super) fn secret(
+    sight: &Sight,
+    last: &BTreeMap<String, String>,
+    verdict: &Verdict,
+    is_needed: bool,
+) -> Judged {
+    let has = |wanted: Shut| verdict.shut().any(|(_, shut)| shut == wanted);
+    let mut all = vec![
+        (verdict.is_damaged(), trouble::DAMAGED),
+        (has(Shut::OtherBuild), trouble::OTHER_BUILD),
+        (!is_needed, trouble::OLD),
+    ];
+    let is_missed = is_needed || verdict.lacks_a_key();
+    let keeps_last = match sight {
+        Sight::Forbidden => {
+            all.push((is_missed, trouble::SECRET_UNREAD));
+            true
+        }
+        Sight::Absent => {
+            let gone =
+                if last.is_empty() { trouble::SECRET_MISSING } else { trouble::SECRET_DELETED };
+            all.push((is_missed, gone));
+            true
+        }
+        Sight::Read(secret) => {
+            let now = Installation::marks_of(secret);
+            let is_other =
+                last.iter().any(|(number, mark)| now.get(number).is_some_and(|is| is != mark));
+            let has_all = last.iter().all(|(number, mark)| now.get(number) == Some(mark));
+            all.extend([
+                (secret.is_too_short(), trouble::SECRET_SHORT),
+                (is_other, trouble::SECRET_REPLACED),
+                (verdict.lacks_a_key(), trouble::SECRET_WRONG),
+                (has_all && !last.is_empty() && now.len() > last.len(), trouble::SECRET_ROTATED),
+                (secret.is_made_by_vendor, trouble::SECRET_ALERT),
+            ]);
+            !has_all && verdict.lacks_a_key()
+        }
+    };
+    let troubles = all.into_iter().filter(|(is, _)| *is).map(|(_, trouble)| trouble).collect();
+    Judged { troubles, keeps_last: keeps_last && !last.is_empty() }
+}
+
+/// What is wrong with the best key at hand, and why; `now` in seconds since 1970.
+pub(super) fn admin_key(standing: Option<Standing>, now: u64) -> Option<(Trouble, &'static str)> {
+    Some(match standing {
+        Some(Standing::Admin(end)) if end.saturating_sub(now) > KEY_LASTS_SECONDS => return None,
+        Some(Standing::Admin(_)) => (trouble::ADMIN_KEY_ENDS, "it ends within 30 days"),
+        Some(Standing::Ended) => (trouble::NO_ADMIN_KEY, "that of admin_key_file has ended"),
+        Some(Standing::Lesser) => (
+            trouble::NO_ADMIN_KEY,
+            "that of admin_key_file is not of the role admin, or on a primary fedAdmin",
+        ),
+        Some(Standing::Unknown) => {
+            (trouble::NO_ADMIN_KEY, "NeuVector does not have that of admin_key_file")
+        }
+        None => (trouble::NO_ADMIN_KEY, "agent.toml names no admin_key_file"),
+    })
+}

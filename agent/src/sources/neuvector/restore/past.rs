@@ -1,0 +1,122 @@
+//! What a point has of one NeuVector, read back and opened; and the same items as a safety file.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use agent_neuvector::{Export, Opener, StoreSecret, Verdict, endpoint};
+use proto_types::Code;
+
+use super::super::items::{Backup, Installation, Taken};
+use super::KIND;
+use super::reach::Reach;
+use crate::archives::{self, blocking, refusal};
+use crate::opened::OpenedPoint;
+use crate::patterns::Patterns;
+use crate::restore::{Kept, Request, RestoreError, Run, SafetyFile, contents};
+
+pub(super) struct Past<'p> {
+    pub(super) point: &'p OpenedPoint,
+    pub(super) request: Request,
+    pub(super) installation: Installation,
+    pub(super) backup: Backup,
+    /// With the point's keys, and the live ones once they are read.
+    pub(super) opener: RefCell<Opener>,
+    source: &'p str,
+}
+
+impl<'p> Past<'p> {
+    /// The one that is chosen.
+    pub(super) async fn read(
+        point: &'p OpenedPoint,
+        request: Request,
+    ) -> Result<Self, RestoreError> {
+        let items = &point.manifest().items;
+        let named = items.iter().filter(|item| request.choice.names(item));
+        let mut roots: Vec<_> =
+            named.filter_map(|item| Some((&*item.key.source, Installation::of(item)?))).collect();
+        if roots.len() > 1 {
+            let names: Vec<&str> = roots.iter().map(|(source, _)| *source).collect();
+            let words = format!("the point has several of them: {}", names.join(", "));
+            return Err(refusal(Code::InvalidArgument, words, "choose one with --source"));
+        }
+        let (source, installation) = roots.pop().ok_or(RestoreError::NothingMatches)?;
+        let places: Vec<usize> =
+            (0..items.len()).filter(|at| items[*at].key.source == source).collect();
+        let path = |place: usize| String::from_utf8_lossy(&items[place].key.path).into_owned();
+        let files = contents(point, &places).await?.into_iter();
+        let files: BTreeMap<_, _> = files.map(|(place, bytes)| (path(place), bytes)).collect();
+        let other = || {
+            refusal(
+                Code::UnsupportedVersion,
+                "its items have another form",
+                "use a newer strongroom",
+            )
+        };
+        let mut backup = Backup::of_files(&files).ok_or_else(other)?;
+        let taken = i64::try_from(point.info().taken_ms.as_millis() / 1000).ok();
+        let taken = taken.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+        backup.export.header.created_at = taken.unwrap_or_default().to_string();
+        let opener = RefCell::new(Opener::of(&backup.secret));
+        Ok(Self { point, request, installation, backup, opener, source })
+    }
+
+    fn matches(&self, patterns: &Patterns, key: &str) -> bool {
+        let path = endpoint::path_of(key);
+        patterns.matches(path.as_bytes())
+            || self.point.manifest().proofs.len() > 1
+                && patterns.matches(format!("{}/{path}", self.source).as_bytes())
+    }
+
+    pub(super) fn is_included(&self, key: &str) -> bool {
+        let include = &self.request.choice.include;
+        include.is_empty() || self.matches(include, key)
+    }
+
+    pub(super) fn is_excluded(&self, key: &str) -> bool {
+        self.matches(&self.request.choice.exclude, key)
+    }
+
+    /// Refuses patterns that match no key, before anybody is asked.
+    pub(super) fn require_a_key(&self) -> Result<(), RestoreError> {
+        let mut keys = self.backup.export.pairs.keys();
+        let is_any = keys.any(|key| self.is_included(key) && !self.is_excluded(key));
+        is_any.then_some(()).ok_or(RestoreError::NothingMatches)
+    }
+
+    /// Opens every field of these pairs with the point's own Secret.
+    pub(super) async fn verdict(&self, export: &Export) -> Verdict {
+        let (export, mut opener) = (export.clone(), self.opener.take());
+        opener.use_only(&self.backup.secret);
+        let (verdict, opener) = blocking(move || (Verdict::of(&export, &mut opener), opener)).await;
+        self.opener.replace(opener);
+        verdict
+    }
+
+    /// From now on what the controllers have sealed opens, too.
+    pub(super) fn open_also(&self, live: Option<&StoreSecret>) {
+        self.opener.borrow_mut().use_only(self.backup.secret.iter().chain(live));
+    }
+
+    /// Makes a safety file of all that the controllers have now, with their Secret (invariant P1).
+    pub(super) async fn keep(
+        &self,
+        export: Export,
+        reach: &Reach<'_>,
+        run: &Run<'_>,
+    ) -> Result<Option<Kept>, RestoreError> {
+        let secret = reach.secret().await?.map(|live| live.secret);
+        let installation = Installation {
+            route: reach.cluster.route.clone(),
+            cluster: reach.uid.clone(),
+            marks: secret.as_ref().map(Installation::marks_of).unwrap_or_default(),
+            is_proved: false,
+        };
+        // Who restores it has to get into what this restore leaves, and into what that one does.
+        let Backup { api_key, admin_key, .. } = self.backup.clone();
+        let backup =
+            Backup { export, secret, api_key: reach.target.key.clone().or(api_key), admin_key };
+        let taken = Taken::new(SafetyFile::SOURCE, &installation, backup);
+        let directory = self.request.safety_directory.clone().unwrap_or_else(|| ".".into());
+        archives::keep(self.point, &directory, KIND.name, taken, &run.progress).await
+    }
+}

@@ -1,0 +1,339 @@
+//! The NeuVector that is restored into: whether it is the right one, and how to get into it.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use agent_neuvector::{ADVISORY, ApiKey, Export, Header, StoreSecret, Version};
+use proto_types::Code;
+use zeroize::Zeroizing;
+
+use super::super::api::{Controller, Credential};
+use super::super::cluster::{Cluster, LiveSecret, Pod, Route};
+use super::super::take::{Doubt, Taking};
+use super::past::Past;
+use super::{NeuVector, Restorer};
+use crate::archives::{Endpoint, Miss, Patience, refusal};
+use crate::kubernetes::controllers::own::Try;
+use crate::kubernetes::restore::KubeError;
+use crate::kubernetes::{Api, ApiFailure};
+use crate::restore::RestoreError;
+
+pub(super) const ADMIN: &str = "admin";
+/// A first login has to change the bootstrap password. It becomes that with this behind it, so that a restore which was
+/// cut off gets in again, and so does whoever may read the bootstrap Secret.
+pub(super) const AFTER_BOOTSTRAP: &str = "-Restore-1";
+
+/// A pod is ready some ten seconds before its API listens.
+const API_MAX: Duration = Duration::from_secs(20);
+
+const OF_OTHER_CLUSTER: &str = "in another cluster learned groups and rules name workloads that are not there, the cluster's \
+    name and the addresses in groups are those of the old one, sign-on by SAML or OIDC leads back to the old console, and \
+    a federation has to be joined anew";
+
+impl From<ApiFailure> for RestoreError {
+    fn from(failure: ApiFailure) -> Self {
+        KubeError::Api(failure).into()
+    }
+}
+
+/// The same with what helps at a NeuVector.
+pub(super) fn missed(miss: impl Into<Miss>) -> RestoreError {
+    let miss = miss.into();
+    let remedy = match miss.code() {
+        Code::Unavailable => {
+            "from outside of the cluster: `kubectl port-forward -n NAMESPACE deploy/neuvector-controller-pod 10443 20443 \
+             30443`, and --neuvector-address https://127.0.0.1:10443; then give the command again"
+        }
+        Code::PermissionDenied => {
+            "give an API key of the role admin by --neuvector-key-file; on a primary: fedAdmin"
+        }
+        _ => "correct what the sentence names; docs/neuvector.md has the options",
+    };
+    refusal(miss.code(), miss, remedy)
+}
+
+/// Where controllers stand to who wants to get in.
+pub(super) enum Door {
+    /// None is ready.
+    Away,
+    /// They wait for their first login, and know no key of the point.
+    New(Controller),
+    /// They take nothing that is at hand.
+    Shut(Controller),
+    Open(Entrance),
+}
+
+/// A controller, and what it takes.
+pub(super) struct Entrance {
+    pub(super) controller: Controller,
+    pub(super) by: Credential,
+}
+
+impl Entrance {
+    pub(super) async fn leave(self) {
+        self.controller.log_out(&self.by).await;
+    }
+}
+
+/// What is to be done behind a door.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    Read,
+    Write,
+}
+
+pub(super) struct Reach<'t> {
+    pub(super) target: &'t NeuVector,
+    pub(super) cluster: Cluster,
+    /// Of the cluster.
+    pub(super) uid: String,
+    /// Whether that is another than the point's.
+    is_other: bool,
+    /// All that may be known there, the best first.
+    pub(super) keys: Vec<ApiKey>,
+    /// Of the point's controllers.
+    release: Option<Version>,
+    /// Whether this restore has changed the bootstrap password.
+    has_entered: Cell<bool>,
+}
+
+impl<'t> Reach<'t> {
+    pub(super) async fn new(target: &'t NeuVector, past: &Past<'_>) -> Result<Self, RestoreError> {
+        let api = Api::connect(&target.connection).await?;
+        let (uid, name) = (api.cluster_uid().await?, api.name());
+        let is_other = uid != past.installation.cluster;
+        match &target.into_cluster {
+            Some(named) if named != name => {
+                return Err(KubeError::OtherName {
+                    expected: named.clone(),
+                    found: name.to_owned(),
+                }
+                .into());
+            }
+            None if is_other => {
+                let words = format!(
+                    "the point is of another cluster than {name:?}: nothing was changed. NeuVector's vendor advises \
+                     against that: {OF_OTHER_CLUSTER}; to restore into it all the same, give --into-cluster {name}"
+                );
+                return Err(refusal(
+                    Code::WrongCluster,
+                    words,
+                    "a cluster that was built anew is another one, too",
+                ));
+            }
+            _ => {}
+        }
+        let known = past.installation.route.clone();
+        let Endpoint { ca, server_name, .. } =
+            target.tls.over(Endpoint::default()).map_err(missed)?;
+        let is_named = !target.addresses.is_empty() || target.restorer != Restorer::Person;
+        let route = Route {
+            // The point's addresses may still lead to the old cluster.
+            addresses: if is_named || is_other {
+                target.addresses.clone()
+            } else {
+                known.addresses
+            },
+            namespace: target.namespace.clone().unwrap_or(known.namespace),
+            server_name: server_name.or(known.server_name),
+            ca: ca.or(known.ca),
+            certificate_secret: known.certificate_secret,
+        };
+        let mut keys = Vec::new();
+        for key in [&target.key, &past.backup.admin_key, &past.backup.api_key].into_iter().flatten()
+        {
+            keys.extend(Some(key.clone()).filter(|key| !keys.contains(key)));
+        }
+        let cluster = Cluster { api, connection: target.connection.clone(), route };
+        Ok(Self {
+            target,
+            cluster,
+            uid,
+            is_other,
+            keys,
+            release: past.backup.export.header.release(),
+            has_entered: Cell::default(),
+        })
+    }
+
+    /// What people call it.
+    pub(super) fn name(&self) -> String {
+        format!("{}/{}", self.cluster.api.name(), self.cluster.route.namespace)
+    }
+
+    pub(super) fn warnings(&self) -> Vec<String> {
+        self.is_other.then(|| OF_OTHER_CLUSTER.to_owned()).into_iter().collect()
+    }
+
+    /// None where it is not there, or has no key.
+    pub(super) async fn secret(&self) -> Result<Option<LiveSecret>, RestoreError> {
+        Ok(self.cluster.store_secret().await?.filter(|live| !live.secret.is_empty()))
+    }
+
+    /// Adds the point's keys to the live Secret, and takes none away.
+    pub(super) async fn add_keys(&self, keys: &StoreSecret) -> Result<(), RestoreError> {
+        self.cluster.put_keys(keys, false).await?.map_err(clash)
+    }
+
+    /// The pods, unless their images are too old.
+    pub(super) async fn pods(&self) -> Result<Vec<Pod>, RestoreError> {
+        let pods = self.cluster.pods().await?;
+        if let Some(oldest) = pods.iter().filter_map(|pod| pod.release).min() {
+            self.require(Some(oldest), oldest >= Version::OWN_KEY)?;
+        }
+        Ok(pods)
+    }
+
+    fn require(&self, release: Option<Version>, has_own_key: bool) -> Result<(), RestoreError> {
+        let least = self.release.max(Some(Version::OWN_KEY)).unwrap_or(Version::OWN_KEY);
+        if has_own_key && release.is_none_or(|release| release >= least) {
+            return Ok(());
+        }
+        let is =
+            release.map_or_else(|| "older than 5.4.7".to_owned(), |release| release.to_string());
+        let words = format!(
+            "the controllers are {is}, and this point needs {least} or later: nothing was restored. NeuVector takes the \
+             export of a newer version without a word, and up to 5.4.6 it seals under a key that everybody knows \
+             ({ADVISORY})"
+        );
+        Err(refusal(
+            Code::UnsupportedVersion,
+            words,
+            "upgrade NeuVector first, then give the command again",
+        ))
+    }
+
+    pub(super) async fn door(&self, need: Need) -> Result<Door, RestoreError> {
+        let began = Instant::now();
+        let controller = loop {
+            let all = self.cluster.controllers(&self.pods().await?).await.map_err(missed)?;
+            match Controller::first(all).await {
+                Ok(Some(controller)) => break controller,
+                Ok(None) => return Ok(Door::Away),
+                Err(error) if began.elapsed() > API_MAX.min(self.target.wait) => {
+                    return Err(missed(error));
+                }
+                Err(_) => tokio::time::sleep(API_MAX / 40).await,
+            }
+        };
+        let mut knows_a_key = false;
+        for key in &self.keys {
+            let Some(role) = controller.role_of(key).await.map_err(missed)? else { continue };
+            if need == Need::Read || ["admin", "fedAdmin"].contains(&&*role) {
+                return Ok(Door::Open(Entrance { controller, by: Credential::Key(key.clone()) }));
+            }
+            knows_a_key = true;
+        }
+        if controller.awaits_first_login().await.map_err(missed)? && !knows_a_key {
+            return Ok(Door::New(controller));
+        }
+        // Five wrong passwords block a user for an hour: none is tried that has no reason to be right.
+        let mut logins = Vec::from_iter(self.target.login.clone());
+        if logins.is_empty() && self.target.restorer != Restorer::Agent(Try::First)
+            || self.has_entered.get()
+        {
+            logins.extend(self.bootstrap().await?.map(|[_, changed]| (ADMIN.to_owned(), changed)));
+        }
+        for (user, password) in logins {
+            if let Some(by) = controller.log_in(&user, &password, None).await.map_err(missed)? {
+                return Ok(Door::Open(Entrance { controller, by }));
+            }
+        }
+        Ok(Door::Shut(controller))
+    }
+
+    /// The bootstrap password, and what a restore makes of it.
+    async fn bootstrap(&self) -> Result<Option<[Zeroizing<String>; 2]>, RestoreError> {
+        let both = |first: Zeroizing<String>| {
+            let changed = [&first, AFTER_BOOTSTRAP].concat().into();
+            [first, changed]
+        };
+        Ok(self.cluster.bootstrap_password().await?.map(both))
+    }
+
+    /// Goes through a door, by the first login if that is what it waits for.
+    pub(super) async fn enter(&self, door: Door) -> Result<Entrance, RestoreError> {
+        match door {
+            Door::Open(entrance) => Ok(entrance),
+            Door::New(controller) => {
+                let by = match self.bootstrap().await? {
+                    Some([first, changed]) => {
+                        controller.log_in(ADMIN, &first, Some(&changed)).await.map_err(missed)?
+                    }
+                    None => None,
+                };
+                self.has_entered.set(true);
+                let words = "the controllers are new, and do not take the password of neuvector-bootstrap-secret";
+                let remedy = "delete all their pods at once, so that they begin with that one; then give the command again";
+                Ok(Entrance {
+                    by: by.ok_or_else(|| refusal(Code::Unauthenticated, words, remedy))?,
+                    controller,
+                })
+            }
+            door => Err(self.closed(&door)),
+        }
+    }
+
+    /// Why nothing can be done at a door that is not open.
+    pub(super) fn closed(&self, door: &Door) -> RestoreError {
+        match door {
+            Door::Away => refusal(
+                Code::Unavailable,
+                self.cluster.none_runs(),
+                "start the controllers, or name their namespace with --neuvector-namespace",
+            ),
+            Door::New(_) => refusal(
+                Code::Conflict,
+                "the controllers are empty: a part has nothing to go into",
+                "restore the whole, without --include",
+            ),
+            Door::Shut(controller) | Door::Open(Entrance { controller, .. }) => refusal(
+                Code::PermissionDenied,
+                format!("{} takes nothing that is at hand as an admin's", controller.address()),
+                "give an API key of the role admin by --neuvector-key-file, or the password of `admin` by \
+                 --neuvector-password-file",
+            ),
+        }
+    }
+
+    /// All that the controllers have, unless they are too old. `known`: keys that they may have.
+    pub(super) async fn export(
+        &self,
+        entrance: &Entrance,
+        known: &Export,
+    ) -> Result<(Export, Doubt), RestoreError> {
+        let (Entrance { controller, by }, slow) = (entrance, self.target.slow);
+        let known: BTreeSet<String> = known.pairs.keys().cloned().collect();
+        let taking = Taking { controller, by, is_policy_only: false, known: &known, slow };
+        let (export, doubt) =
+            Patience::briefly(async |_| taking.export().await).await.map_err(missed)?;
+        let header: &Header = &export.header;
+        self.require(header.release(), header.has_own_key())?;
+        Ok((export, doubt))
+    }
+
+    /// The same through a door, which is left again.
+    pub(super) async fn export_by(
+        &self,
+        door: Door,
+        known: &Export,
+    ) -> Result<(Export, Doubt), RestoreError> {
+        let entrance = self.enter(door).await?;
+        let export = self.export(&entrance, known).await;
+        entrance.leave().await;
+        export
+    }
+}
+
+/// The live Secret has another key under a number of the point's.
+pub(super) fn clash(number: u32) -> RestoreError {
+    let words = format!(
+        "key {number} of the live store Secret is another than key {number} of the point: nothing was imported. A Secret \
+         that is swapped under controllers breaks their admission webhooks at their next start"
+    );
+    let remedy = "if NeuVector made it anew under running controllers, put the old one back (docs/neuvector.md); a part \
+                  comes back with --keep-sessions; for the whole, stop all controllers, empty their volume, delete the \
+                  Secret, and give the command again";
+    refusal(Code::WrongKey, words, remedy)
+}

@@ -1,0 +1,133 @@
+//! Controllers that have started with the point's store Secret. One that starts first makes a key of its own and seals
+//! its certificates under it: when that Secret is then swapped, all seems well until the next start, after which its
+//! webhooks stay down.
+
+use std::time::{Duration, Instant};
+
+use agent_neuvector::StoreSecret;
+use proto_types::Code;
+
+use super::super::api::{Controller, has_webhooks};
+use super::super::cluster::{LiveSecret, Pod};
+use super::reach::{Reach, clash, missed};
+use crate::archives::{Miss, refusal};
+use crate::restore::{RestoreError, Run};
+
+const PAUSE: Duration = Duration::from_millis(500);
+/// The webhooks come up a little after the API.
+const WEBHOOKS_MAX: Duration = Duration::from_secs(20);
+
+/// Whether pods may have started with other keys than these.
+pub(super) fn were_faster(pods: &[Pod], live: Option<&LiveSecret>, keys: &StoreSecret) -> bool {
+    live.is_none_or(|live| {
+        live.secret.union(keys).is_err() || pods.iter().any(|pod| pod.made < live.written)
+    })
+}
+
+impl Reach<'_> {
+    /// Whether the webhooks of every ready pod answer; where addresses were named, those at each of these will do.
+    pub(super) async fn have_webhooks(&self, pods: &[Pod]) -> bool {
+        let all = async |addresses: Vec<&String>| {
+            let answers =
+                futures::future::join_all(addresses.iter().map(|at| has_webhooks(at))).await;
+            !answers.is_empty() && !answers.contains(&false)
+        };
+        all(self.cluster.route.addresses.iter().collect()).await
+            || all(pods.iter().filter_map(|pod| pod.address.as_ref()).collect()).await
+    }
+
+    /// Where no controller is ready: puts the keys where they will find them, and waits for them.
+    pub(super) async fn await_start(
+        &self,
+        keys: Option<&StoreSecret>,
+        run: &Run<'_>,
+    ) -> Result<(), RestoreError> {
+        let put = match keys {
+            Some(keys) => self.cluster.put_keys(keys, false).await?,
+            None => Ok(()),
+        };
+        let is_coming = self.cluster.is_wanted().await? || !self.pods().await?.is_empty();
+        let is_short = self.secret().await?.is_some_and(|live| live.secret.is_too_short());
+        match put {
+            // Only controllers that run can tell whether anything is sealed under the other key.
+            Err(number) if !is_coming || is_short => Err(clash(number)),
+            _ if is_coming => self.await_pods(&[], run).await,
+            _ => Err(refusal(
+                Code::Unavailable,
+                "the store Secret and the custom resources are in place, and no controller is to run: nothing was imported",
+                "now install NeuVector, or scale neuvector-controller-pod up; then give the command again",
+            )),
+        }
+    }
+
+    /// Has empty controllers run with these keys, and with their webhooks. Says whether they were replaced for that.
+    pub(super) async fn settle(
+        &self,
+        keys: Option<&StoreSecret>,
+        run: &Run<'_>,
+    ) -> Result<bool, RestoreError> {
+        let (pods, live) = (self.pods().await?, self.secret().await?);
+        let were_faster = keys.is_some_and(|keys| were_faster(&pods, live.as_ref(), keys));
+        let is_well = !were_faster && self.await_webhooks().await?;
+        run.may_go_on().await?;
+        if let Some(keys) = keys {
+            self.cluster.put_keys(keys, true).await?.map_err(clash)?;
+        }
+        if !is_well {
+            self.replace(run).await?;
+        }
+        Ok(!is_well)
+    }
+
+    /// Replaces all pods at once: in a rolling restart their state would live on.
+    pub(super) async fn replace(&self, run: &Run<'_>) -> Result<(), RestoreError> {
+        run.may_go_on().await?;
+        let old = self.pods().await?;
+        self.cluster.delete_pods().await?;
+        self.await_pods(&old, run).await?;
+        if self.await_webhooks().await? {
+            return Ok(());
+        }
+        Err(refusal(
+            Code::Unavailable,
+            "the controllers were replaced, and their ports 20443 and 30443 do not answer: nothing was imported",
+            "from outside of the cluster forward these two beside 10443; within, see that no NetworkPolicy is in the way, \
+             and the controllers' logs; then give the command again",
+        ))
+    }
+
+    async fn await_webhooks(&self) -> Result<bool, RestoreError> {
+        let began = Instant::now();
+        while !self.have_webhooks(&self.pods().await?).await {
+            if began.elapsed() > WEBHOOKS_MAX.min(self.target.wait) {
+                return Ok(false);
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(true)
+    }
+
+    /// Until a controller answers, and none of `old` is left.
+    async fn await_pods(&self, old: &[Pod], run: &Run<'_>) -> Result<(), RestoreError> {
+        let began = Instant::now();
+        run.progress.waits(&format!(
+            "for NeuVector's controllers, {} s at most",
+            self.target.wait.as_secs()
+        ));
+        loop {
+            let mut pods = self.pods().await?;
+            if pods.iter().any(|pod| old.iter().any(|old| old.uid == pod.uid)) {
+                pods.clear();
+            }
+            let first = async {
+                Ok::<_, Miss>(Controller::first(self.cluster.controllers(&pods).await?).await?)
+            };
+            match first.await {
+                Ok(Some(_)) => return Ok(()),
+                _ if began.elapsed() < self.target.wait => tokio::time::sleep(PAUSE).await,
+                Ok(None) => return Err(self.closed(&super::reach::Door::Away)),
+                Err(miss) => return Err(missed(miss)),
+            }
+        }
+    }
+}

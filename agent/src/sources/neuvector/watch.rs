@@ -1,0 +1,118 @@
+//! NeuVector's controllers, watched over as any are. What they cannot do without is in no object of the cluster: they
+//! are asked whether they have it.
+
+use std::sync::Arc;
+
+use agent_neuvector::ApiKey;
+use bundle::Manifest;
+use proto::env::BoxFuture;
+
+use super::cluster::{Cluster, GROUP, INIT};
+use super::items::Installation;
+use super::restore::{NeuVector, Restorer};
+use super::{NeuVectorConfig, read_api_key};
+use crate::archives::Miss;
+use crate::kubernetes::controllers::own::{Held, OwnState, Try};
+use crate::kubernetes::controllers::standing::Objects;
+use crate::kubernetes::controllers::{guard, vendor};
+use crate::kubernetes::{Connection, Controller, KindName, ObjectName};
+use crate::patterns::Patterns;
+use crate::restore::Target;
+use crate::sources::{Guard, Watch};
+
+struct State {
+    source: String,
+    config: NeuVectorConfig,
+    connection: Connection,
+}
+
+pub(super) fn guard(config: &NeuVectorConfig, watch: &Watch<'_>) -> Box<dyn Guard> {
+    let controller = Controller {
+        name: "controller".to_owned(),
+        workload: ObjectName {
+            kind: KindName::new("apps", "Deployment"),
+            namespace: Some(config.namespace.clone()),
+            name: vendor::NEUVECTOR_WORKLOAD.to_owned(),
+        },
+        objects: Patterns::default(),
+        defaults: Patterns::default(),
+        init_config: None,
+        key_secret: None,
+        auto_restore: config.auto_restore,
+    };
+    let connection = config.connection(watch.sources);
+    let state = State {
+        source: watch.source.to_owned(),
+        config: config.clone(),
+        connection: connection.clone(),
+    };
+    guard::of_own_state(&controller, &connection, Arc::new(state), watch)
+}
+
+impl State {
+    /// Empty: each controller waits for its first login, and none knows a key of the agent's. Neither alone is enough.
+    async fn ask(&self) -> Result<Objects, Miss> {
+        let files = [&self.config.api_key_file].into_iter().chain(&self.config.admin_key_file);
+        let keys: Vec<ApiKey> = files.filter_map(|file| read_api_key(file).ok()).collect();
+        let cluster = Cluster::of_agent(self.connection.clone(), self.config.route()?).await?;
+        let controllers = cluster.controllers(&cluster.pods().await?).await?;
+        let mut is_empty = !keys.is_empty() && !controllers.is_empty();
+        for controller in &controllers {
+            for key in &keys {
+                if controller.role_of(key).await?.is_some() {
+                    return Ok(Objects::Held);
+                }
+            }
+            is_empty &= controller.awaits_first_login().await?;
+        }
+        Ok(if is_empty { Objects::Empty } else { Objects::Unknown })
+    }
+}
+
+impl OwnState for State {
+    fn look(&self) -> BoxFuture<'_, Objects> {
+        Box::pin(async {
+            self.ask().await.unwrap_or_else(|miss| {
+                tracing::debug!(source = self.source, why = %miss, "nobody knows whether it is empty");
+                Objects::Unknown
+            })
+        })
+    }
+
+    fn held(&self, manifest: &Manifest) -> Held {
+        let own = manifest.items.iter().filter(|item| item.key.source == self.source);
+        let installation = own.take(1).find_map(Installation::of);
+        let objects = || manifest.items.iter().filter(|item| item.kind == bundle::ItemKind::Object);
+        let (group, namespace) = (format!("{GROUP}/"), &self.config.namespace);
+        let resources =
+            objects().filter(|item| item.key.path.starts_with(group.as_bytes())).count();
+        let init = ["ConfigMap", "Secret"]
+            .map(|kind| format!("core/{kind}/{namespace}/{INIT}").into_bytes());
+        Held {
+            things: installation
+                .as_ref()
+                .filter(|of| of.is_proved)
+                .map_or(0, |_| 1 + resources as u64),
+            key_secret: installation.map(|of| !of.marks.is_empty()),
+            init_config: objects()
+                .next()
+                .map(|_| objects().any(|item| init.contains(&item.key.path))),
+        }
+    }
+
+    fn option(&self) -> &'static str {
+        "--to-neuvector"
+    }
+
+    fn target(&self, attempt: Try) -> Box<dyn Target> {
+        let route = self.config.route().unwrap_or_default();
+        Box::new(NeuVector {
+            connection: self.connection.clone(),
+            addresses: route.addresses,
+            tls: self.config.tls.clone(),
+            slow: self.config.slow,
+            restorer: Restorer::Agent(attempt),
+            ..NeuVector::default()
+        })
+    }
+}

@@ -1,0 +1,110 @@
+//! `strongroom neuvector`: an export of NeuVector, judged and read on this machine. Nobody is asked anything.
+
+mod diff;
+mod read;
+mod verify;
+mod write;
+
+use std::path::{Path, PathBuf};
+
+use agent::sources::neuvector::{FileError, Saved, read_secret};
+use agent_neuvector::{Export, Opener, endpoint};
+use clap::{Args, Subcommand};
+use proto_types::Code;
+
+use super::archive::is_within;
+use crate::context::Context;
+use crate::error::{CliError, Result};
+
+/// Verbs on exports of NeuVector.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Check that an export is whole and that every sealed field opens, and say under which keys
+    Verify(verify::VerifyArgs),
+    /// List groups, rules in their order, admission rules, registries, users and all else; no values
+    #[command(visible_alias = "ls")]
+    List(read::ReadArgs),
+    /// Print values, with their sealed fields in clear
+    Get(read::ReadArgs),
+    /// Say what differs between two exports
+    Diff(diff::DiffArgs),
+    /// Write the files from which starting controllers restore themselves
+    Split(write::SplitArgs),
+    /// Write one file as NeuVector's console imports it
+    Join(write::JoinArgs),
+}
+
+pub(crate) fn run(verb: Verb, context: &Context) -> Result<()> {
+    match verb {
+        Verb::Verify(arguments) => verify::run(&arguments, context),
+        Verb::List(arguments) => read::list(&arguments, context),
+        Verb::Get(arguments) => read::get(&arguments, context),
+        Verb::Diff(arguments) => diff::run(&arguments, context),
+        Verb::Split(arguments) => write::split(&arguments, context),
+        Verb::Join(arguments) => write::join(&arguments, context),
+    }
+}
+
+impl From<FileError> for CliError {
+    fn from(error: FileError) -> Self {
+        let told = Self::new(error.code(), error.to_string());
+        match error {
+            FileError::Flawed { flaw, .. } => told.with_remedy(flaw.remedy()),
+            FileError::Unreadable { .. } | FileError::NoCredential { .. } => told,
+        }
+    }
+}
+
+/// What opens the sealed fields of an export.
+#[derive(Debug, Args)]
+struct KeyArgs {
+    /// The Secret neuvector-store-secret, as YAML or JSON or mounted as a directory; may stand several times [default:
+    /// the one in a directory that was restored from a point]
+    #[arg(long, value_name = "FILE")]
+    keys: Vec<PathBuf>,
+}
+
+impl KeyArgs {
+    /// The exports in these files, and what opens them.
+    fn open<const N: usize>(&self, files: [&Path; N]) -> Result<([Export; N], Opener)> {
+        let saved =
+            files.into_iter().map(Saved::read).collect::<std::result::Result<Vec<_>, _>>()?;
+        let named = self
+            .keys
+            .iter()
+            .map(|file| read_secret(file))
+            .collect::<std::result::Result<Vec<_>, _>>()?;
+        let beside =
+            saved.iter().filter(|_| named.is_empty()).filter_map(|saved| saved.secret.as_ref());
+        let opener = Opener::of(named.iter().chain(beside));
+        let exports: Vec<Export> = saved.into_iter().map(|saved| saved.export).collect();
+        let lost = |_| CliError::new(Code::Internal, "a file was lost");
+        Ok((exports.try_into().map_err(lost)?, opener))
+    }
+}
+
+/// What says whether a key is at or beneath a name; refuses a name that none of these exports has.
+fn chooser(name: Option<&str>, exports: &[&Export]) -> Result<impl Fn(&str) -> bool + use<>> {
+    let is_all = |name: &&str| endpoint::PREFIX.starts_with(name.trim_matches('/'));
+    let name = name.filter(|name| !is_all(name));
+    let meant = name.map(endpoint::meant);
+    let is_chosen = move |key: &str| {
+        let is_it = |folder: &String| is_within(key.as_bytes(), folder);
+        meant.as_ref().is_none_or(|meant| meant.iter().any(is_it))
+    };
+    let mut keys = exports.iter().flat_map(|export| export.pairs.keys());
+    match name.filter(|_| !keys.any(|key| is_chosen(key))) {
+        Some(name) => Err(CliError::new(Code::NothingMatches, format!("the export has no {name}"))
+            .with_remedy("`strongroom neuvector list FILE` prints what it has")),
+        None => Ok(is_chosen),
+    }
+}
+
+/// Tells who reads an export that it is not all there.
+fn warn(export: &Export, file: &Path, context: &Context) {
+    let lacking = export.lacking();
+    if !lacking.is_empty() {
+        let (file, lacking) = (agent::shown::path(file), lacking.join(", "));
+        context.screen.note(&format!("{file} is incomplete: it lacks all of {lacking}"));
+    }
+}

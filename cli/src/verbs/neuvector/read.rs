@@ -1,0 +1,128 @@
+//! `strongroom neuvector list` and `get`.
+
+use std::path::PathBuf;
+
+use agent::shown::plain;
+use agent_neuvector::{Field, Shut, about, endpoint, in_order};
+use clap::Args;
+use proto_types::Code;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{KeyArgs, chooser, warn};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::Rows;
+
+/// Arguments of `neuvector list` and `get`.
+#[derive(Debug, Args)]
+pub struct ReadArgs {
+    /// The export, or a directory with the files of the controllers' volume or of a restored point
+    file: PathBuf,
+    /// A key or a folder of keys, as object/config/server/ldap1, group/web, rules, rules/3, admission, registry or user
+    /// [default: all]
+    path: Option<String>,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Serialize)]
+struct ListView {
+    keys: Vec<KeyView>,
+}
+
+#[derive(Serialize)]
+struct KeyView {
+    key: String,
+    /// Of a rule that is in force: its place in its list, from 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    place: Option<usize>,
+    about: String,
+    sealed_fields: Vec<String>,
+}
+
+pub(super) fn list(arguments: &ReadArgs, context: &Context) -> Result<()> {
+    let ([export], _) = arguments.keys.open([&arguments.file])?;
+    warn(&export, &arguments.file, context);
+    let is_chosen = chooser(arguments.path.as_deref(), &[&export])?;
+    let view = |(key, place): (&str, Option<usize>)| KeyView {
+        key: format!("{}{key}", endpoint::PREFIX),
+        place,
+        about: about(&export, key, place),
+        sealed_fields: Field::within(key, &export.pairs[key])
+            .into_iter()
+            .map(|field| field.pointer)
+            .collect(),
+    };
+    let keys = in_order(&export).into_iter().filter(|(key, _)| is_chosen(key)).map(view).collect();
+    context.screen.show(&ListView { keys }, |view| {
+        let mut rows = Rows::new(&["KEY", "PLACE", "WHAT", "SEALED"]);
+        for KeyView { key, place, about, sealed_fields } in &view.keys {
+            let names: Vec<&str> =
+                sealed_fields.iter().filter_map(|field| field.rsplit('/').next()).collect();
+            let place = place.map(|place| place.to_string()).unwrap_or_default();
+            rows.push([&key[endpoint::PREFIX.len()..], &place, about, &names.join(", ")]);
+        }
+        if rows.is_empty() { "the export has no keys\n".to_owned() } else { rows.render() }
+    })
+}
+
+/// Of several keys, in their order.
+#[derive(Serialize)]
+struct ValuesView {
+    keys: Vec<ValueView>,
+}
+
+#[derive(Serialize)]
+struct ValueView {
+    key: String,
+    value: Value,
+}
+
+pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
+    let ([export], mut opener) = arguments.keys.open([&arguments.file])?;
+    warn(&export, &arguments.file, context);
+    let is_chosen = chooser(arguments.path.as_deref(), &[&export])?;
+    let fields = Field::all(&export).into_iter().filter(|field| is_chosen(&field.key));
+    opener.prepare(&fields.collect::<Vec<_>>());
+    let (mut keys, mut shut) = (Vec::new(), Vec::new());
+    for (key, _) in in_order(&export).into_iter().filter(|(key, _)| is_chosen(key)) {
+        let (value, closed) = opener.opened(key, &export.pairs[key]);
+        shut.extend(closed);
+        keys.push(ValueView { key: format!("{}{key}", endpoint::PREFIX), value });
+    }
+    let meant = arguments.path.as_deref().map(endpoint::meant).unwrap_or_default();
+    let lines = |value: &Value| {
+        format!("{value:#}").lines().map(|line| escaped(line) + "\n").collect::<String>()
+    };
+    match &keys[..] {
+        [one] if meant.iter().any(|key| one.key[endpoint::PREFIX.len()..] == *key) => {
+            context.screen.show(&one.value, lines)?;
+        }
+        _ => context.screen.show(&ValuesView { keys }, |view| {
+            view.keys
+                .iter()
+                .map(|one| format!("{}\n{}", plain(&one.key), lines(&one.value)))
+                .collect()
+        })?,
+    }
+    // What stands in its place looks like a value.
+    let Some((field, why)) = shut.first() else { return Ok(()) };
+    let code = match why {
+        Shut::KeyMissing(_) | Shut::OtherBuild => Code::KeyMissing,
+        Shut::WrongKey(_) => Code::WrongKey,
+        Shut::Wrapped | Shut::Malformed => Code::Damaged,
+    };
+    let fields = proto_types::count(shut.len() as u64, "field");
+    let words =
+        format!("printed still sealed: {fields}, as {} {}: {why}", field.key, field.pointer);
+    Err(CliError::new(code, plain(&words))
+        .with_remedy("give the store Secret of the same installation with --keys"))
+}
+
+/// JSON that drives no terminal, and is JSON still.
+fn escaped(line: &str) -> String {
+    let one =
+        |c: char| if c.is_control() { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    line.chars().map(one).collect()
+}

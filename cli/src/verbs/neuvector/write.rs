@@ -1,0 +1,121 @@
+//! `strongroom neuvector split` and `join`: an export in the two forms that NeuVector restores from.
+
+use std::path::{Path, PathBuf};
+
+use agent::shown;
+use agent_neuvector::{ADVISORY, Export, SECRET_NAME, VERSION_FILE, Verdict};
+use clap::Args;
+use proto_types::{Code, count};
+use serde::Serialize;
+
+use super::{KeyArgs, verify};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::private_file;
+use crate::staging::Staging;
+
+/// Arguments of `neuvector split`.
+#[derive(Debug, Args)]
+pub struct SplitArgs {
+    /// The export, or a directory that was restored from a point
+    file: PathBuf,
+    /// A new or empty directory; controllers read it as /var/neuvector/config/backup
+    #[arg(long, value_name = "DIR")]
+    to: PathBuf,
+    #[command(flatten)]
+    judged: JudgedArgs,
+}
+
+/// Arguments of `neuvector join`.
+#[derive(Debug, Args)]
+pub struct JoinArgs {
+    /// A directory with the files of the controllers' volume or of a restored point, or an export in any form
+    file: PathBuf,
+    /// A new file, as NV.conf.gz
+    #[arg(long, value_name = "FILE")]
+    to: PathBuf,
+    #[command(flatten)]
+    judged: JudgedArgs,
+}
+
+#[derive(Debug, Args)]
+struct JudgedArgs {
+    /// Write it although `verify` would refuse it
+    #[arg(long)]
+    as_it_is: bool,
+    #[command(flatten)]
+    keys: KeyArgs,
+}
+
+#[derive(Serialize)]
+struct View {
+    to: String,
+    keys: usize,
+    /// The numbers that the store Secret has to have.
+    needs_keys: Vec<u32>,
+    /// Whether those at hand were seen to open it.
+    opened: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    advisory: Option<&'static str>,
+}
+
+impl JudgedArgs {
+    fn open(&self, file: &Path, to: &Path) -> Result<(Export, View)> {
+        let ([export], mut opener) = self.keys.open([file])?;
+        let verdict = Verdict::of(&export, &mut opener);
+        if !self.as_it_is {
+            verify::require(file, &verdict)
+                .map_err(|error| error.and_remedy("--as-it-is writes it all the same"))?;
+        }
+        let view = View {
+            to: shown::path(to),
+            keys: export.pairs.len(),
+            needs_keys: verdict.by_key().into_keys().collect(),
+            opened: verdict.shut().next().is_none(),
+            advisory: (!export.header.has_own_key()).then_some(ADVISORY),
+        };
+        Ok((export, view))
+    }
+}
+
+impl View {
+    fn describe(&self) -> String {
+        let mut text = format!("wrote {} to {}\n", count(self.keys as u64, "key"), self.to);
+        if !self.needs_keys.is_empty() {
+            let numbers = self.needs_keys.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
+            let seen = if self.opened { "" } else { "; no Secret was seen to open it" };
+            text += &format!(
+                "{SECRET_NAME} with key {numbers} has to be there before the first controller starts{seen}\n"
+            );
+        }
+        text.extend(
+            self.advisory.map(|advisory| format!("restore it into 5.4.7 or later ({advisory})\n")),
+        );
+        text
+    }
+}
+
+pub(super) fn split(SplitArgs { file, to, judged }: &SplitArgs, context: &Context) -> Result<()> {
+    let (export, view) = judged.open(file, to)?;
+    if !export.header.has_all() && !judged.as_it_is {
+        let words = format!(
+            "{} has not all sections: controllers would start without the others",
+            shown::path(file)
+        );
+        return Err(CliError::new(Code::Partial, words)
+            .with_remedy("take an export of all; --as-it-is writes it all the same"));
+    }
+    // Controllers that find this one file take the rest for empty.
+    let staging = Staging::begin(to, VERSION_FILE)?;
+    for (name, text) in export.volume() {
+        private_file::create(&staging.path().join(name), text.as_bytes())?;
+    }
+    staging.finish()?;
+    context.screen.show(&view, View::describe)
+}
+
+pub(super) fn join(JoinArgs { file, to, judged }: &JoinArgs, context: &Context) -> Result<()> {
+    let (export, view) = judged.open(file, to)?;
+    private_file::create(to, &export.gzip())?;
+    context.screen.show(&view, View::describe)
+}

@@ -1,0 +1,54 @@
+//! What was made after a point and is lost now, for the targets that ask for it.
+
+use std::sync::Arc;
+
+use agent::OpenedPoint;
+use agent::history::{Wanted, last_before_loss};
+use agent::point_store::PointSelector;
+use agent::restore::Plan;
+use proto::v1::ReadPurpose;
+
+use super::Way;
+use crate::error::Result;
+use crate::verbs::backup::history::since;
+use crate::verbs::opening::in_fleet;
+
+/// Gives each part of a plan the later point that it asks for. What is in `given` has to be given back to the fleet.
+pub(super) async fn give(
+    way: &Way<'_>,
+    opened: &OpenedPoint,
+    plan: &mut Plan<'_>,
+    given: &mut Vec<Arc<OpenedPoint>>,
+) -> Result<()> {
+    // A file holds one point.
+    for part in plan.parts_mut().filter(|_| way.arguments.from.is_none()) {
+        let Some(wanted) = part.wants_later() else { continue };
+        if let Some(later) = find(way, opened, &wanted).await? {
+            given.push(later.clone());
+            part.take_later(later).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn find(
+    way: &Way<'_>,
+    opened: &OpenedPoint,
+    wanted: &Wanted,
+) -> Result<Option<Arc<OpenedPoint>>> {
+    let history = since(opened, way.key, wanted, way.context).await?;
+    for (point, why) in &history.unread {
+        way.context
+            .screen
+            .note(&format!("what point {point} has that is newer is not known: {why}"));
+    }
+    let Some(sequence) = last_before_loss(&history.seen) else { return Ok(None) };
+    let (cluster, selector) = (&opened.info().cluster_name, PointSelector::Sequence(sequence));
+    let found = in_fleet(way.context, cluster, selector, ReadPurpose::Restore).await?;
+    let store = found.store.clone();
+    let later = found.open(way.key, way.context).await;
+    if later.is_err() {
+        store.end().await;
+    }
+    Ok(Some(Arc::new(later?)))
+}

@@ -1,0 +1,95 @@
+//! The options of `strongroom restore` that are about NeuVector: into which one, by what credential, and which way.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use agent::archives::TlsFiles;
+use agent::restore::Target;
+use agent::sources::neuvector::restore::NeuVector;
+use agent::sources::neuvector::{read_api_key, read_password};
+use agent_neuvector::endpoint;
+use clap::Args;
+
+use super::kubernetes::KubernetesArgs;
+use crate::error::{CliError, Result};
+use crate::when;
+
+/// Arguments of a restore into NeuVector.
+#[derive(Debug, Args)]
+#[group(skip)]
+#[command(next_help_heading = "NeuVector")]
+pub(super) struct NeuVectorArgs {
+    /// Restore into NeuVector: what --include chooses, as group/web, rules/3, admission/1000 or
+    /// object/config/server/ldap1; or without it all of its configuration
+    #[arg(long)]
+    pub(super) to_neuvector: bool,
+    /// Restore a part as objects of the REST API: nobody is logged out, and some come back under new ids
+    #[arg(long, requires = "to_neuvector")]
+    keep_sessions: bool,
+    /// Where the cluster has lost its custom resources, bring back only the point's, and none of later points
+    #[arg(long, requires = "to_neuvector")]
+    without_newer_resources: bool,
+    /// Its namespace [default: as the point has it]
+    #[arg(long, value_name = "NAME", requires = "to_neuvector")]
+    neuvector_namespace: Option<String>,
+    /// The address of its controllers, as https://127.0.0.1:10443 [default: as the point has it, else their pods']
+    #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_neuvector")]
+    neuvector_address: Vec<String>,
+    /// Whom their certificate is from [default: they show the very one of their Secret]
+    #[arg(long, value_name = "FILE", requires = "to_neuvector")]
+    neuvector_ca: Option<PathBuf>,
+    /// A file with an admin's API key, NAME:SECRET [default: the point's; for empty controllers the bootstrap password]
+    #[arg(long, value_name = "FILE", requires = "to_neuvector")]
+    neuvector_key_file: Option<PathBuf>,
+    /// A file with the password of `admin`, where there is no such key
+    #[arg(long, value_name = "FILE", requires = "to_neuvector")]
+    neuvector_password_file: Option<PathBuf>,
+    /// How long controllers that start are waited for [default: 5m]
+    #[arg(long, value_name = "LENGTH", requires = "to_neuvector", value_parser = when::length_ms)]
+    neuvector_wait: Option<u64>,
+}
+
+impl NeuVectorArgs {
+    /// The NeuVector, if one is restored into.
+    pub(super) fn target(&self, cluster: &KubernetesArgs) -> Result<Option<Box<dyn Target>>> {
+        if !self.to_neuvector {
+            return Ok(None);
+        }
+        if let Some(address) =
+            self.neuvector_address.iter().find(|address| !address.starts_with("https://"))
+        {
+            return Err(CliError::usage(format!(
+                "--neuvector-address {address}: write https://HOST:PORT"
+            )));
+        }
+        let password = self.neuvector_password_file.as_deref().map(read_password).transpose()?;
+        let usual = NeuVector::default();
+        Ok(Some(Box::new(NeuVector {
+            connection: cluster.connection(),
+            into_cluster: cluster.into_cluster.clone(),
+            namespace: self.neuvector_namespace.clone(),
+            addresses: self.neuvector_address.clone(),
+            tls: TlsFiles { ca: self.neuvector_ca.clone(), ..TlsFiles::default() },
+            key: self.neuvector_key_file.as_deref().map(read_api_key).transpose()?,
+            login: password.map(|password| ("admin".to_owned(), password)),
+            keeps_sessions: self.keep_sessions,
+            leaves_newer: self.without_newer_resources,
+            wait: self.neuvector_wait.map_or(usual.wait, Duration::from_millis),
+            ..usual
+        })))
+    }
+}
+
+/// Patterns with the short names of keys written out.
+pub(super) fn in_full(patterns: &[String]) -> Vec<String> {
+    let one = |pattern: &String| {
+        let is_short = !pattern.trim_start_matches('/').starts_with(endpoint::PREFIX);
+        match &endpoint::meant(pattern)[..] {
+            [key] if is_short => format!("{}{key}", endpoint::PREFIX),
+            // Both kinds of admission rules: an id is of one of them.
+            [deny, _] => format!("{}{}", endpoint::PREFIX, deny.replacen("/deny", "/*", 1)),
+            _ => pattern.clone(),
+        }
+    };
+    patterns.iter().map(one).collect()
+}

@@ -1,0 +1,316 @@
+//! NeuVector as a source, in a real API server: what a point has, when it is proved, and the findings.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use counterpart::{EXAMPLE_BIND_PASSWORD, Fault, Identity, State};
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::cli::Done;
+use tests::neuvector::{NeuVector, RULES, SECRETS, STORE_SECRET, rule, secret};
+use tests::{Agent, Cli, Shared, until};
+
+use crate::kubernetes::account_with_rights;
+use crate::vault::{
+    assert_findings, back_up, enrol, item, open, proved, refused, restore, show, text,
+};
+
+/// What `docs/neuvector.md` lets the Kubernetes source take.
+const OBJECTS: &str = "include = [\"neuvector.com/**\", \"CustomResourceDefinition\", \"core/Secret/neuvector/**\", \
+                       \"core/ConfigMap/neuvector/**\"]\n";
+
+/// The table of a NeuVector, with new keys of a reader and of an admin.
+pub(crate) async fn table(neuvector: &NeuVector) -> String {
+    let (reader, admin) =
+        (neuvector.key_file("reader", "reader").await, neuvector.key_file("admin", "admin").await);
+    format!(
+        "[[sources]]\nkind = \"neuvector\"\napi_key_file = {reader:?}\nadmin_key_file = {admin:?}\n"
+    )
+}
+
+/// An agent of its objects and of it, with the rights that are printed and no others.
+pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (Shared, Agent) {
+    let tables = format!("{OBJECTS}{}{more}", table(neuvector).await);
+    let (_, tables) =
+        account_with_rights(&neuvector.server, &Cli::alone(), "agent", &tables, &[]).await;
+    let (fleet, agent) = enrol(&tables).await;
+    until("the rights count", async || {
+        (agent.try_backup().await.exit == 0 && back_up(&agent).await.1 == "proved").then_some(())
+    })
+    .await;
+    (fleet, agent)
+}
+
+/// A restore into it by its cluster's admin.
+pub(crate) async fn back(neuvector: &NeuVector, agent: &Agent, point: u64, more: &[&str]) -> Done {
+    restore(
+        agent,
+        point,
+        &[&["--to-neuvector", "--kubeconfig", text(&neuvector.admin())], more].concat(),
+    )
+    .await
+}
+
+/// Every field of every key, but for those that each import and login change.
+pub(crate) async fn state(neuvector: &NeuVector) -> BTreeMap<String, Value> {
+    let value = |(key, text): (String, String)| {
+        let mut value: Value = serde_json::from_str(&text).expect("JSON");
+        if let Some(fields) = value.as_object_mut() {
+            fields.retain(|name, _| {
+                !["pwd_reset_time", "last_login_at", "login_count"].contains(&name.as_str())
+            });
+        }
+        (key.trim_start_matches("object/config/").to_owned(), value)
+    };
+    neuvector.controller().await.pairs().into_iter().map(value).collect()
+}
+
+/// Changes the value of a key behind everybody's back.
+pub(crate) async fn change(neuvector: &NeuVector, key: &str, change: impl FnOnce(&mut Value)) {
+    let (controller, key) = (neuvector.controller().await, format!("object/config/{key}"));
+    let mut value = controller
+        .pairs()
+        .get(&key)
+        .map_or(Value::Null, |text| serde_json::from_str(text).expect("JSON"));
+    change(&mut value);
+    match value {
+        Value::Null => controller.remove(&key),
+        value => controller.put(&key, &value.to_string()),
+    }
+}
+
+/// The message of a finding that stands.
+pub(crate) async fn found(agent: &Agent, kind: &str) -> Option<Value> {
+    agent.findings().await.as_array()?.iter().find(|finding| finding["kind"] == kind).cloned()
+}
+
+pub(crate) fn missed(endpoints: &[&str], times: u32) -> Fault {
+    Fault::MissedLocks {
+        endpoints: endpoints.iter().map(|name| (*name).to_owned()).collect(),
+        times,
+        wait: Duration::ZERO,
+    }
+}
+
+async fn exports(neuvector: &NeuVector) -> usize {
+    neuvector
+        .controller()
+        .await
+        .requests()
+        .iter()
+        .filter(|request| request.starts_with("GET /v1/file/config"))
+        .count()
+}
+
+#[tokio::test]
+async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_again() {
+    let Some(neuvector) = NeuVector::install("neuvector_points_*", State::Example).await else {
+        return;
+    };
+    neuvector.server.create(RULES, &rule("edge", 443)).await;
+    let (fleet, agent) = enrol_with(&neuvector, "slow_seconds = 3\n").await;
+    let point = proved(&agent).await;
+    let advice = ["neuvector-secret-alert", "neuvector-no-resources"];
+    assert_findings(&agent, &advice).await;
+    for weak in ["controller-no-volume", "controller-not-spread", "controller-no-init-config"] {
+        let told = until("the vendor's advice is told", async || found(&agent, weak).await).await;
+        assert_eq!(told["subject"], "neuvector/controller");
+    }
+    let shown = show(&agent, point).await;
+    for (path, is_key) in [
+        ("store-secret.json", true),
+        ("admin-key", true),
+        ("core/Secret/neuvector/neuvector-store-secret", true),
+        ("neuvector.com/NvClusterSecurityRule/edge", false),
+        ("object/config/server/ldap1", false),
+        ("object/config/pwd_profile/%", false),
+    ] {
+        assert_eq!(item(&shown, path)["secret"], is_key, "{path}");
+    }
+    assert_eq!(show(&agent, proved(&agent).await).await["added_bytes"], 0);
+    let files = fleet.scratch("files");
+    restore(&agent, point, &["--source", "neuvector", "--to", text(&files)]).await.success();
+    let server = Cli::alone().json(&["neuvector", "get", text(&files), "server/ldap1"]).await;
+    assert_eq!(server["ldap"]["bind_password"], EXAMPLE_BIND_PASSWORD);
+    assert_eq!(neuvector.controller().await.sessions(), 0);
+
+    let slow = Fault::MissedLocks { endpoints: Vec::new(), times: 4, wait: Duration::from_secs(3) };
+    for (fault, taken, proof, finding) in [
+        (missed(&["group", "admission_control"], 3), 4, "proved", None),
+        (missed(&["registry"], 1), 2, "proved", None),
+        (
+            missed(&["group"], 4),
+            4,
+            "unproved the export lacks endpoints that always",
+            Some("neuvector-short"),
+        ),
+        (
+            missed(&["registry", "policy"], 4),
+            4,
+            "unproved the export lacks keys that the REST",
+            Some("neuvector-lost"),
+        ),
+        (slow, 4, "unproved the export took", Some("neuvector-slow")),
+    ] {
+        let before = exports(&neuvector).await;
+        neuvector.controller().await.fault(fault.clone());
+        let (point, said) = back_up(&agent).await;
+        assert!(said.starts_with(proof), "{fault:?}: {said}");
+        assert_eq!(exports(&neuvector).await - before, taken, "{fault:?}");
+        assert_findings(&agent, &[&advice[..], finding.as_slice()].concat()).await;
+        // What was left out was not deleted.
+        let shown = show(&agent, point).await;
+        for path in ["group/quay-web", "registry/quay-hub", "policy/default/rule/3"] {
+            assert!(!item(&shown, &format!("object/config/{path}")).is_null(), "{fault:?}: {path}");
+        }
+    }
+    change(&neuvector, "registry/quay-hub", |registry| *registry = Value::Null).await;
+    assert!(
+        item(&show(&agent, proved(&agent).await).await, "object/config/registry/quay-hub")
+            .is_null()
+    );
+    let history = open(
+        &agent,
+        &["backup", "history", "object/config/registry/quay-hub", "--cluster", &agent.cluster],
+    )
+    .await;
+    assert!(history.success().stdout.contains("--to-neuvector"));
+
+    // Whoever has the address and another certificate gets no key.
+    let other = Identity::new().certificate;
+    let pinned =
+        secret("neuvector-controller-secret", [("ssl-cert.pem".to_owned(), other.as_bytes())]);
+    neuvector.server.apply(&format!("{SECRETS}/neuvector-controller-secret"), &pinned).await;
+    let (_fleet, alone) = enrol(&format!(
+        "{}kubeconfig = {:?}\nwait_seconds = 0\n",
+        table(&neuvector).await,
+        neuvector.admin()
+    ))
+    .await;
+    let before = neuvector.controller().await.requests().len();
+    refused(&alone).await.assert_refused(
+        "not pinned",
+        Code::Unavailable,
+        &["another certificate than its Secret"],
+    );
+    assert_eq!(neuvector.controller().await.requests().len(), before);
+}
+
+#[tokio::test]
+async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told() {
+    let Some(neuvector) = NeuVector::install("neuvector_troubles_*", State::Example).await else {
+        return;
+    };
+    let first = neuvector.keys().await;
+    neuvector.server.delete(STORE_SECRET).await;
+    let tables = format!("{}kubeconfig = {:?}\n", table(&neuvector).await, neuvector.admin());
+    let (fleet, agent) = enrol(&tables).await;
+    let told = async |proof: &str, findings: &[&str]| {
+        let (point, said) = back_up(&agent).await;
+        assert!(said.starts_with(proof), "{findings:?}: {said}");
+        let all = ["resources-not-kept", "no-resources"].iter().chain(findings);
+        let all: Vec<String> = all.map(|kind| format!("neuvector-{kind}")).collect();
+        assert_findings(&agent, &all.iter().map(String::as_str).collect::<Vec<_>>()).await;
+        point
+    };
+    told("unproved there is no store Secret", &["secret-missing"]).await;
+    until("it was never kept", async || found(&agent, "controller-key-secret-not-kept").await)
+        .await;
+    neuvector.put_keys(&first).await;
+    told("proved", &[]).await;
+    let with =
+        |number: u32, key: Vec<u8>| first.clone().into_iter().chain([(number, key)]).collect();
+    let rotated = with(2, vec![2; 32]);
+    neuvector.put_keys(&rotated).await;
+    let field = neuvector.controller().await.seal("under two");
+    change(&neuvector, "registry/quay-hub", |registry| registry["password"] = field.clone().into())
+        .await;
+    told("proved", &["secret-rotated"]).await;
+    neuvector
+        .put_keys(&rotated.clone().into_iter().chain([(3, b"short".to_vec())]).collect())
+        .await;
+    told("unproved the store Secret is too short", &["secret-short", "secret-rotated"]).await;
+    neuvector.put_keys(&rotated).await;
+    told("proved", &[]).await;
+
+    // Deleted, and made anew: the points keep the one that opens them.
+    neuvector.server.delete(STORE_SECRET).await;
+    told("unproved the store Secret is gone", &["secret-deleted"]).await;
+    neuvector.put_keys(&with(1, vec![9; 32])).await;
+    let point =
+        told("failed the store Secret does not open", &["secret-replaced", "secret-wrong"]).await;
+    let files = fleet.scratch("secret");
+    restore(&agent, point, &["--to", text(&files), "--include", "store-secret.json"])
+        .await
+        .success();
+    let kept =
+        serde_json::from_slice(&std::fs::read(files.join("store-secret.json")).expect("a file"))
+            .expect("JSON");
+    neuvector.server.ask("PUT", STORE_SECRET, Some(&kept)).await.expect("it is a Secret");
+    assert_eq!(neuvector.keys().await, rotated);
+    neuvector.put_keys(&rotated).await;
+    told("proved", &["secret-replaced"]).await;
+
+    let twice = neuvector.controller().await.seal(&field);
+    change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
+    let point = told("failed sealed fields are damaged", &["secret-replaced", "damaged"]).await;
+    back(&neuvector, &agent, point, &[]).await.assert_refused(
+        "damaged",
+        Code::Damaged,
+        &["registry/quay-hub"],
+    );
+    change(&neuvector, "registry/quay-hub", |registry| registry["password"] = field.into()).await;
+
+    let soon = json!(std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_secs() + 86_400);
+    change(&neuvector, "apikey/admin", |key| {
+        (key["expiration_type"], key["expiration_timestamp"]) = ("oneday".into(), soon)
+    })
+    .await;
+    told("proved", &["secret-replaced", "admin-key-ends"]).await;
+    change(&neuvector, "apikey/admin", |key| *key = Value::Null).await;
+    let point = told("proved", &["secret-replaced", "no-admin-key"]).await;
+    assert!(item(&show(&agent, point).await, "admin-key").is_null());
+}
+
+#[tokio::test]
+async fn neuvector_under_the_fixed_key_is_kept_as_a_secret_and_goes_only_into_a_newer_one() {
+    let Some(neuvector) = NeuVector::install("neuvector_under_the_fixed_*", State::Empty).await
+    else {
+        return;
+    };
+    neuvector.server.create(RULES, &rule("edge", 443)).await;
+    neuvector.scale(0).await;
+    neuvector.next(|next| (next.state, next.version) = (Some(State::Example), "v5.4.6".to_owned()));
+    neuvector.scale(3).await;
+    neuvector.server.delete(STORE_SECRET).await;
+    let (_fleet, agent) = enrol_with(&neuvector, "").await;
+    let old = proved(&agent).await;
+    assert_findings(&agent, &["fixed-key", "neuvector-old", "neuvector-no-resources"]).await;
+    let shown = show(&agent, old).await;
+    let is_key = |path: &str| item(&shown, &format!("object/config/{path}"))["secret"].clone();
+    assert_eq!(["server/ldap1", "group/quay-web"].map(is_key), [true, false]);
+    let advisory = ["5.4.7 or later", "GHSA-h773-7gf7-9m2x"];
+    back(&neuvector, &agent, old, &[]).await.assert_refused(
+        "into 5.4.6",
+        Code::UnsupportedVersion,
+        &advisory,
+    );
+
+    neuvector.next(|next| next.version = "v5.6.0".to_owned());
+    neuvector.kill().await;
+    neuvector.await_start(3).await;
+    back(&neuvector, &agent, old, &[]).await.success();
+    let sealed = state(&neuvector).await["server/ldap1"]["ldap"]["bind_password"].to_string();
+    assert!(sealed.starts_with("\"a-1-"), "{sealed}");
+    let new = proved(&agent).await;
+    neuvector.next(|next| next.version = "v5.5.0".to_owned());
+    neuvector.kill().await;
+    neuvector.await_start(4).await;
+    let words = ["are 5.5.0", "5.6.0 or later", advisory[1]];
+    back(&neuvector, &agent, new, &[]).await.assert_refused(
+        "into an older one",
+        Code::UnsupportedVersion,
+        &words,
+    );
+    assert!(neuvector.controller().await.imports().is_empty());
+}

@@ -1,0 +1,298 @@
+//! Every controller of a NeuVector has stopped, in a real API server: restored by a person, by the agent, through the
+//! volume, and into another cluster.
+
+use counterpart::{EXAMPLE_PASSWORD, Fault, State};
+use proto_types::Code;
+use serde_json::json;
+use tests::neuvector::{DEFINITION, NeuVector, RULES, STORE_SECRET, rule};
+use tests::wait::until_so;
+use tests::{Runbook, until};
+
+use crate::kubernetes::{account_with_rights, items};
+use crate::neuvector::{back, change, enrol_with, found, state};
+use crate::vault::{proved, restore, text};
+
+const INIT: &str = "/api/v1/namespaces/neuvector/configmaps/neuvector-init";
+
+async fn port_of(neuvector: &NeuVector, name: &str) -> String {
+    let rule =
+        neuvector.server.ask("GET", &format!("{RULES}/{name}"), None).await.unwrap_or_default();
+    rule["spec"]["ingress"][0]["ports"].as_str().unwrap_or_default().to_owned()
+}
+
+#[tokio::test]
+async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
+    let Some(neuvector) = NeuVector::install("operations_neuvector_lost_*", State::Example).await
+    else {
+        return;
+    };
+    let server = &neuvector.server;
+    server.create(RULES, &rule("edge", 80)).await;
+    let init = json!({"metadata": {"name": "neuvector-init"}, "data": {"sysinitcfg.yaml": "{}"}});
+    server.create("/api/v1/namespaces/neuvector/configmaps", &init).await;
+    let (fleet, agent) = enrol_with(&neuvector, "").await;
+    let mut moments = Vec::new();
+    for number in 1..=10_u64 {
+        let (group, password) = (
+            format!("crew-{number}"),
+            neuvector.controller().await.seal(&format!("bind-{number}")),
+        );
+        let mut new = state(&neuvector).await["group/quay-web"].clone();
+        new["name"] = group.clone().into();
+        change(&neuvector, &format!("group/{group}"), |value| *value = new).await;
+        change(&neuvector, "policy/default/rule/2", |rule| {
+            rule["ports"] = format!("tcp/{number}").into()
+        })
+        .await;
+        change(&neuvector, "policy/default/ziprules", |heads| {
+            heads.as_array_mut().expect("a list").rotate_left(1)
+        })
+        .await;
+        change(&neuvector, "server/ldap1", |ldap| ldap["ldap"]["bind_password"] = password.into())
+            .await;
+        if number == 7 {
+            server.apply(&format!("{RULES}/edge"), &rule("edge", 443)).await;
+            server.create(RULES, &rule("late", 22)).await;
+        }
+        moments.push((proved(&agent).await, state(&neuvector).await));
+    }
+    let (keys, (point, fourth)) = (neuvector.keys().await, moments.swap_remove(3));
+    assert!(fourth.contains_key("group/crew-4") && !fourth.contains_key("group/crew-5"));
+
+    // All stop; the volume is wiped but for one file, and the Secret and the custom resources go, too.
+    let volume = fleet.scratch("volume");
+    let files = volume.join("config/backup");
+    std::fs::create_dir_all(&files).expect("a directory can be made");
+    std::fs::write(files.join("version.backup"), "{\"version\":\"v5.6.0\",\"kv_version\":\"1\"}\n")
+        .expect("a file");
+    neuvector.next(|next| (next.fails, next.volume) = (true, Some(files.clone())));
+    neuvector.kill().await;
+    for path in [STORE_SECRET, DEFINITION, INIT] {
+        server.delete(path).await;
+    }
+    until("that they stopped is told", async || found(&agent, "controller-stopped").await).await;
+    neuvector.next(|next| next.fails = false);
+    let empty =
+        until("that they are empty is told", async || found(&agent, "controller-empty").await)
+            .await;
+    assert!(
+        empty["remedy"].as_str().is_some_and(|remedy| remedy.contains("--to-neuvector")),
+        "{empty}"
+    );
+    assert_ne!(neuvector.keys().await, keys);
+
+    // With the rights that are printed for a restore, and no others.
+    let source = "include = [\"core/ConfigMap/none/none\"]\n[[sources]]\nkind = \"neuvector\"\napi_key_file = \"any\"\n";
+    let (kubeconfig, _) =
+        account_with_rights(server, &agent.cli, "restorer", source, &["--restore"]).await;
+    let (kek, name, work) =
+        (agent.kek(), format!("{}@{point}", agent.cluster), fleet.scratch("work"));
+    let variables = [
+        ("CLUSTER", &*agent.cluster),
+        ("POINT", &name),
+        ("KEK", text(&kek)),
+        ("KUBECONFIG", text(&kubeconfig)),
+        ("WORK", text(&work)),
+        ("VOLUME", text(&volume)),
+    ];
+    let mut page = Runbook::open(&fleet, "neuvector-lost.md", &fleet.addresses());
+    assert!(page.run(&variables).await.contains("proved"));
+    let plan = page.run(&variables).await;
+    assert!(plan.contains("NvClusterSecurityRule/late (after the import, as point"), "{plan}");
+    assert_eq!(neuvector.starts(), 2);
+    let printed = page.run(&variables).await;
+    assert!(
+        printed.contains("all equal") && printed.contains("all controller pods were replaced"),
+        "{printed}"
+    );
+    assert_eq!(state(&neuvector).await, fourth);
+    assert_eq!((neuvector.keys().await, neuvector.starts()), (keys.clone(), 3));
+    assert_eq!(
+        [port_of(&neuvector, "edge").await, port_of(&neuvector, "late").await],
+        ["tcp/443", "tcp/22"]
+    );
+    assert!(server.has(INIT).await && neuvector.outlives_a_restart().await);
+    proved(&agent).await;
+    until_so("it is not empty any more", async || {
+        found(&agent, "controller-empty").await.is_none()
+    })
+    .await;
+
+    // The same once more, through the volume.
+    neuvector.scale(0).await;
+    server.delete(STORE_SECRET).await;
+    let admin = neuvector.admin();
+    let variables = [&variables[..], &[("KUBECONFIG", text(&admin))]].concat();
+    page.run(&variables).await;
+    assert!(page.run(&variables).await.contains("with key 1 has to be there"));
+    neuvector.scale(3).await;
+    let printed = page.run(&variables).await;
+    assert!(
+        printed.contains("0 to create, 0 to overwrite") && printed.contains("0 in conflict"),
+        "{printed}"
+    );
+    page.finish();
+    assert!(neuvector.controller().await.imports().is_empty());
+    assert_eq!(state(&neuvector).await["policy/default/rule/2"], fourth["policy/default/rule/2"]);
+    assert_eq!(neuvector.keys().await, keys);
+}
+
+#[tokio::test]
+async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_agent_and_no_other() {
+    let Some(neuvector) = NeuVector::install("invariant_e1_a_neuvector_*", State::Example).await
+    else {
+        return;
+    };
+    let server = &neuvector.server;
+    server.create(RULES, &rule("edge", 80)).await;
+    let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
+    let (point, then, keys) =
+        (proved(&agent).await, state(&neuvector).await, neuvector.keys().await);
+    until("the advice is told", async || found(&agent, "controller-not-spread").await).await;
+    assert!(found(&agent, "controller-no-volume").await.is_none());
+    let asked = async |times: usize| {
+        let looks = async || {
+            neuvector
+                .controller()
+                .await
+                .requests()
+                .iter()
+                .filter(|request| *request == "GET /v1/eula")
+                .count()
+        };
+        until_so("the agent has looked", async || looks().await >= times).await;
+    };
+
+    // Back at once, with a Secret of their own; and nobody can read whether they are empty.
+    server.delete(STORE_SECRET).await;
+    server.delete(&format!("{RULES}/edge")).await;
+    until_so("a point has the loss", async || {
+        !items(&agent).await.iter().any(|(path, _)| path.ends_with("/edge"))
+    })
+    .await;
+    neuvector.next(|next| next.faults = vec![Fault::EulaBroken(true)]);
+    neuvector.kill().await;
+    neuvector.await_start(2).await;
+    // The pauses between so many are longer than it waits at an empty one.
+    asked(5).await;
+    assert!(
+        !neuvector.controller().await.requests().iter().any(|request| request.starts_with("POST"))
+    );
+
+    // The first import purges every user, and fails.
+    neuvector.next(|next| next.faults = vec![Fault::ImportFailsAfter { pairs: 1 }]);
+    neuvector.controller().await.fault(Fault::EulaBroken(false));
+    let told =
+        until("the restore is told", async || found(&agent, "controller-restored").await).await;
+    assert!(
+        told["message"].as_str().is_some_and(|words| words.contains("found it equal")),
+        "{told}"
+    );
+    assert!(told["message"].to_string().contains(&format!("point {point}")), "{told}");
+    assert_eq!(state(&neuvector).await, then);
+    assert_eq!((neuvector.keys().await, neuvector.starts()), (keys, 4));
+    assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
+    assert!(neuvector.outlives_a_restart().await);
+    assert_eq!(neuvector.controller().await.imports().len(), 1);
+    let lease = server
+        .get("/apis/coordination.k8s.io/v1/namespaces/default/leases/strongroom-restore")
+        .await;
+    assert!(lease["metadata"]["annotations"]["strongroom-epoch"].is_string(), "{lease}");
+}
+
+#[tokio::test]
+async fn invariant_e1_a_neuvector_that_only_looks_new_is_left_alone_by_the_agent() {
+    let Some(neuvector) = NeuVector::install("invariant_e1_a_neuvector_*", State::Empty).await
+    else {
+        return;
+    };
+    // All sign on by another way: `admin` keeps the bootstrap password for good.
+    let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
+    change(&neuvector, "registry/theirs", |value| *value = json!({"name": "theirs"})).await;
+    for key in ["apikey/reader", "apikey/admin"] {
+        change(&neuvector, key, |value| *value = json!(null)).await;
+    }
+    let volume = neuvector.directory().join("volume");
+    neuvector.controller().await.write_volume(&volume);
+    neuvector.next(|next| next.volume = Some(volume));
+    neuvector.kill().await;
+    let failed =
+        until("it has looked", async || found(&agent, "controller-restore-failed").await).await;
+    assert!(failed["message"].to_string().contains("CONFLICT"), "{failed}");
+    assert_eq!((neuvector.starts(), neuvector.controller().await.imports().len()), (2, 0));
+    assert!(state(&neuvector).await.contains_key("registry/theirs"));
+}
+
+#[tokio::test]
+async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_there_first() {
+    let test = "neuvector_goes_into_another_*";
+    let Some(lost) = NeuVector::install(test, State::Example).await else { return };
+    lost.server.create(RULES, &rule("edge", 80)).await;
+    let (_fleet, mut agent) = enrol_with(&lost, "").await;
+    let (point, then, keys) = (proved(&agent).await, state(&lost).await, lost.keys().await);
+    agent.kill();
+    drop(lost);
+    let new = NeuVector::install(test, State::Empty).await.expect("it started once");
+    new.scale(0).await;
+    back(&new, &agent, point, &[]).await.assert_refused(
+        "unnamed",
+        Code::WrongCluster,
+        &["--into-cluster test", "SAML"],
+    );
+    let named = ["--into-cluster", "test"];
+    // Nobody can tell what is sealed under that one.
+    back(&new, &agent, point, &named).await.assert_refused(
+        "another key",
+        Code::WrongKey,
+        &["key 1"],
+    );
+    new.server.delete(STORE_SECRET).await;
+    back(&new, &agent, point, &named).await.assert_refused(
+        "none runs",
+        Code::Unavailable,
+        &["are in place"],
+    );
+    assert_eq!((new.keys().await, port_of(&new, "edge").await), (keys, "tcp/80".to_owned()));
+    new.scale(3).await;
+    let part = [&named[..], &["--include", "group/quay-web"]].concat();
+    back(&new, &agent, point, &part).await.assert_refused("a part", Code::Conflict, &["are empty"]);
+    let report = back(&new, &agent, point, &named).await.success().json();
+    assert!(report["warnings"].to_string().contains("in another cluster"), "{report}");
+    assert_eq!((state(&new).await, new.starts()), (then.clone(), 2));
+
+    // Somebody put the Secret under controllers that had begun with their own.
+    let keys = new.keys().await;
+    new.server.delete(STORE_SECRET).await;
+    new.kill().await;
+    new.await_start(3).await;
+    new.put_keys(&keys).await;
+    assert!(!new.outlives_a_restart().await);
+    let admin = new.admin();
+    let both = [
+        "--to-neuvector",
+        "--to-kubernetes",
+        "--on-conflict",
+        "skip",
+        "--kubeconfig",
+        text(&admin),
+    ];
+    restore(&agent, point, &[&both[..], &named].concat()).await.success();
+    assert!(new.starts() == 4 && new.outlives_a_restart().await);
+
+    // By a password, where no key is left.
+    for key in ["apikey/reader", "apikey/admin"] {
+        change(&new, key, |value| *value = json!(null)).await;
+    }
+    let password = new.directory().join("password");
+    std::fs::write(&password, format!("\u{feff}{EXAMPLE_PASSWORD}\r\n"))
+        .expect("a file can be made");
+    back(
+        &new,
+        &agent,
+        point,
+        &[&named[..], &["--neuvector-password-file", text(&password)]].concat(),
+    )
+    .await
+    .success();
+    assert_eq!((state(&new).await, new.controller().await.sessions()), (then, 0));
+}

@@ -1,0 +1,334 @@
+//! A NeuVector in a real API server: the objects of its chart, and a loop that does for its Deployment what the
+//! controller manager and a kubelet would. Behind all of its pods is one controller of the package `counterpart`.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use counterpart::{Controller, Fault, Identity, Keys, Start, State};
+use serde_json::{Map, Value, json};
+use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::KubeServer;
+use crate::wait::until_so;
+
+/// Where its Secrets are.
+pub const SECRETS: &str = "/api/v1/namespaces/neuvector/secrets";
+/// Its store Secret.
+pub const STORE_SECRET: &str = "/api/v1/namespaces/neuvector/secrets/neuvector-store-secret";
+/// Where its custom resources are.
+pub const RULES: &str = "/apis/neuvector.com/v1/nvclustersecurityrules";
+/// Their definition.
+pub const DEFINITION: &str =
+    "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/nvclustersecurityrules.neuvector.com";
+/// The password of `admin` in a new installation.
+pub const BOOTSTRAP: &str = "First-Light-7";
+const PODS: &str = "/api/v1/namespaces/neuvector/pods";
+const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/neuvector/deployments/neuvector-controller-pod";
+const NAME: &str = "neuvector-controller-pod";
+
+/// What controllers that start next are like.
+pub struct Next {
+    /// What they begin with, once; else their volume, or nothing.
+    pub state: Option<State>,
+    /// The directory of their volume's files.
+    pub volume: Option<PathBuf>,
+    /// As `v5.6.0`.
+    pub version: String,
+    /// Whether their pods do not get ready.
+    pub fails: bool,
+    /// What goes wrong in them, once.
+    pub faults: Vec<Fault>,
+}
+
+struct Node {
+    server: Arc<KubeServer>,
+    ip: IpAddr,
+    identity: Identity,
+    next: Mutex<Next>,
+    controller: RwLock<Option<Controller>>,
+    starts: AtomicUsize,
+}
+
+/// One that runs until this is dropped.
+pub struct NeuVector {
+    /// Its cluster.
+    pub server: Arc<KubeServer>,
+    node: Arc<Node>,
+    _loop: AbortOnDropHandle<()>,
+}
+
+/// A Secret of its namespace.
+#[must_use]
+pub fn secret<'e>(name: &str, entries: impl IntoIterator<Item = (String, &'e [u8])>) -> Value {
+    let data: Map<_, _> = entries
+        .into_iter()
+        .map(|(key, bytes)| (key, BASE64_STANDARD.encode(bytes).into()))
+        .collect();
+    json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data})
+}
+
+/// A custom resource.
+#[must_use]
+pub fn rule(name: &str, port: u16) -> Value {
+    json!({"apiVersion": "neuvector.com/v1", "kind": "NvClusterSecurityRule", "metadata": {"name": name},
+        "spec": {"ingress": [{"action": "allow", "ports": format!("tcp/{port}")}]}})
+}
+
+impl NeuVector {
+    /// Installs one in a new cluster; `None`, said aloud, where there is no API server.
+    ///
+    /// # Panics
+    /// When the server refuses.
+    pub async fn install(test: &str, state: State) -> Option<Self> {
+        let directory = tempfile::tempdir().expect("a directory can be made").keep();
+        let server = Arc::new(KubeServer::start(test, &directory).await?);
+        let identity = Identity::new();
+        server.create("/api/v1/namespaces", &json!({"metadata": {"name": "neuvector"}})).await;
+        for (name, key, text) in [
+            ("neuvector-controller-secret", "ssl-cert.pem", &*identity.certificate),
+            ("neuvector-bootstrap-secret", "bootstrapPassword", BOOTSTRAP),
+        ] {
+            server.create(SECRETS, &secret(name, [(key.to_owned(), text.as_bytes())])).await;
+        }
+        let patterns = json!({"metadata": {"name": "neuvector-custom-rules"}});
+        server.create("/api/v1/namespaces/neuvector/configmaps", &patterns).await;
+        let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": "nvclustersecurityrules.neuvector.com"}, "spec": {
+            "group": "neuvector.com", "scope": "Cluster",
+            "names": {"plural": "nvclustersecurityrules", "kind": "NvClusterSecurityRule"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
+        server.apply(DEFINITION, &definition).await;
+        until_so("the kind is served", async || server.has(RULES).await).await;
+        let next = Next {
+            state: Some(state),
+            volume: None,
+            version: "v5.6.0".to_owned(),
+            fails: false,
+            faults: Vec::new(),
+        };
+        let node = Arc::new(Node {
+            server: server.clone(),
+            ip: counterpart::free_ip(),
+            identity,
+            next: Mutex::new(next),
+            controller: RwLock::new(None),
+            starts: AtomicUsize::new(0),
+        });
+        node.scale(3).await;
+        let own = node.clone();
+        let running = tokio::spawn(async move {
+            loop {
+                own.step().await;
+                tokio::time::sleep(Duration::from_millis(150)).await;
+            }
+        });
+        let installed = Self { server, node, _loop: AbortOnDropHandle::new(running) };
+        installed.await_start(1).await;
+        Some(installed)
+    }
+
+    /// The controller that runs. None is replaced while this is held.
+    ///
+    /// # Panics
+    /// When none runs.
+    pub async fn controller(&self) -> RwLockReadGuard<'_, Controller> {
+        RwLockReadGuard::map(self.node.controller.read().await, |runs| {
+            runs.as_ref().expect("one runs")
+        })
+    }
+
+    /// Says what controllers that start next are like.
+    pub fn next(&self, change: impl FnOnce(&mut Next)) {
+        change(&mut self.node.next());
+    }
+
+    /// How often controllers have started without any before them.
+    #[must_use]
+    pub fn starts(&self) -> usize {
+        self.node.starts.load(Ordering::SeqCst)
+    }
+
+    /// Waits until they have done so this often, and are ready.
+    pub async fn await_start(&self, starts: usize) {
+        until_so("the controllers are ready", async || self.starts() >= starts).await;
+    }
+
+    /// Wants so many pods, and waits until there are none or they are ready.
+    pub async fn scale(&self, replicas: u64) {
+        let starts = self.starts();
+        self.node.scale(replicas).await;
+        match replicas {
+            0 => {
+                until_so("they have stopped", async || self.node.controller.read().await.is_none())
+                    .await
+            }
+            _ => self.await_start(starts + 1).await,
+        }
+    }
+
+    /// Deletes all pods at once.
+    pub async fn kill(&self) {
+        self.node.delete_pods().await;
+    }
+
+    /// What its store Secret has.
+    pub async fn keys(&self) -> Keys {
+        self.node.keys().await.unwrap_or_default()
+    }
+
+    /// Replaces all that its store Secret has, and waits until the controller has heard of it.
+    pub async fn put_keys(&self, keys: &Keys) {
+        let entries = keys.iter().map(|(number, key)| (number.to_string(), &key[..]));
+        let new = secret("neuvector-store-secret", entries);
+        if self.server.ask("PUT", STORE_SECRET, Some(&new)).await.is_err() {
+            self.server.create(SECRETS, &new).await;
+        }
+        self.node
+            .controller
+            .read()
+            .await
+            .iter()
+            .for_each(|controller| controller.set_keys(keys.clone()));
+    }
+
+    /// Makes an API key, and a file with it.
+    ///
+    /// # Panics
+    /// When the file cannot be written.
+    pub async fn key_file(&self, name: &str, role: &str) -> PathBuf {
+        let path = self.server.directory().join(format!("{name}.key"));
+        std::fs::write(&path, self.controller().await.add_api_key(name, role) + "\n")
+            .expect("a file can be made");
+        path
+    }
+
+    /// Whether admission control is still there after a rolling restart.
+    pub async fn outlives_a_restart(&self) -> bool {
+        self.controller().await.restart().await;
+        tokio::net::TcpStream::connect((self.node.ip, 20443)).await.is_ok()
+    }
+
+    /// The kubeconfig of who may do everything.
+    #[must_use]
+    pub fn admin(&self) -> PathBuf {
+        self.server.kubeconfig("admin")
+    }
+
+    /// A place for the test's files.
+    #[must_use]
+    pub fn directory(&self) -> &Path {
+        self.server.directory()
+    }
+}
+
+impl Node {
+    fn next(&self) -> std::sync::MutexGuard<'_, Next> {
+        self.next.lock().expect("nobody panicked")
+    }
+
+    async fn scale(&self, replicas: u64) {
+        let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": NAME},
+            "spec": {"replicas": replicas,
+            "selector": {"matchLabels": {"app": NAME}},
+            "template": {"metadata": {"labels": {"app": NAME}}, "spec": {"containers": [{"name": NAME, "image": "any"}]}}}});
+        self.server.apply(DEPLOYMENT, &deployment).await;
+    }
+
+    async fn delete_pods(&self) {
+        self.server.delete(&format!("{PODS}?gracePeriodSeconds=0")).await;
+    }
+
+    async fn keys(&self) -> Option<Keys> {
+        let secret = self.server.ask("GET", STORE_SECRET, None).await.ok()?;
+        let key = |(number, text): (&String, &Value)| {
+            Some((number.parse().ok()?, BASE64_STANDARD.decode(text.as_str()?).ok()?))
+        };
+        Some(secret["data"].as_object()?.iter().filter_map(key).collect())
+    }
+
+    async fn set_ready(&self, ready: u64) {
+        let status = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": NAME},
+            "status": {"replicas": ready, "readyReplicas": ready}});
+        self.server.apply(&format!("{DEPLOYMENT}/status"), &status).await;
+    }
+
+    async fn step(&self) {
+        let replicas = self.server.get(DEPLOYMENT).await["spec"]["replicas"].as_u64().unwrap_or(0);
+        let pods = self.server.get(PODS).await["items"].as_array().map_or(0, Vec::len);
+        if pods > 0 && replicas > 0 {
+            let controller = self.controller.read().await;
+            if let (Some(controller), Some(keys)) = (&*controller, self.keys().await) {
+                controller.set_keys(keys);
+            }
+            return;
+        }
+        let mut controller = self.controller.write().await;
+        if let Some(running) = controller.take() {
+            running.stop().await;
+            self.delete_pods().await;
+            self.set_ready(0).await;
+        }
+        if replicas > 0 && !self.next().fails {
+            *controller = Some(self.start(replicas).await);
+            self.starts.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    async fn start(&self, replicas: u64) -> Controller {
+        let (state, version, faults) = {
+            let mut next = self.next();
+            let state = next.state.take().or(next.volume.clone().map(State::Volume));
+            (state.unwrap_or(State::Empty), next.version.clone(), std::mem::take(&mut next.faults))
+        };
+        let names: Vec<String> = (0..replicas).map(|number| format!("{NAME}-{number}")).collect();
+        for name in &names {
+            let container =
+                json!({"name": NAME, "image": format!("neuvector/controller:{}", &version[1..])});
+            let pod = json!({"metadata": {"name": name, "labels": {"app": NAME}},
+                "spec": {"nodeName": name, "containers": [container]}});
+            self.server.create(PODS, &pod).await;
+        }
+        // The trap: who finds no Secret makes one.
+        if self.keys().await.is_none() {
+            let key: Vec<u8> = (0..32).map(|_| fastrand::u8(..)).collect();
+            let entries = [("1".to_owned(), &key[..]), ("resetByNV".to_owned(), b"true")];
+            let _ = self
+                .server
+                .ask("POST", SECRETS, Some(&secret("neuvector-store-secret", entries)))
+                .await;
+        }
+        let (identity, keys) = (self.identity.clone(), self.keys().await.unwrap_or_default());
+        let start = Start {
+            ip: self.ip,
+            identity,
+            keys,
+            bootstrap_password: BOOTSTRAP.to_owned(),
+            version,
+            state,
+        };
+        let controller = Controller::start(start).await;
+        faults.into_iter().for_each(|fault| controller.fault(fault));
+        for name in &names {
+            let status = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
+                "status": {"podIP": self.ip, "conditions": [{"type": "Ready", "status": "True"}]}});
+            // It may be deleted already.
+            let _ = self
+                .server
+                .ask(
+                    "PATCH",
+                    &format!("{PODS}/{name}/status?fieldManager=tests&force=true"),
+                    Some(&status),
+                )
+                .await;
+        }
+        self.set_ready(replicas).await;
+        controller
+    }
+}
