@@ -23,12 +23,12 @@ proto_types::finding_kinds! {
         "if you have the old strongroom-store-secret, keep it with the date; prove that the recovery key opens an older \
          point (`strongroom key verify`), then `strongroom finding clear`";
     /// The newest proved point of a cluster is older than two days, or than `stale_after_hours` of its
-    /// agent. Newer points may be there, and none of them is proved complete.
+    /// agent. Newer points may be there, and none of them is proved complete, or was made by reading every source.
     POINTS_TOO_OLD = "points-too-old", Warning, ByItself,
         "see why backups fail or are not proved: `strongroom backup list --cluster NAME` and the agent's log; a [backups] \
          schedule proves an unchanged cluster, too";
     /// After its first backup an agent makes none by itself: it has no schedule, and follows no cluster's
-    /// changes.
+    /// changes. Or it follows them, and has a source that only a schedule reads again.
     BACKUPS_NOT_SCHEDULED = "backups-not-scheduled", Warning, ByItself,
         "add [backups] with schedule = \"30 2 * * *\" to agent.toml and start the agent again; schedule = \"never\" where \
          something else calls `strongroom backup now`";

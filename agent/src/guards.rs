@@ -51,7 +51,9 @@ impl Points {
 
     pub(crate) fn add(&self, point: SeenPoint) {
         let mut state = self.state();
-        if point.manifest.proofs.iter().all(|proof| proof.state == ProofState::Proved) {
+        let is_proved = point.manifest.proofs.iter().all(|proof| proof.state == ProofState::Proved);
+        // The changes of a cluster would make an old export look young.
+        if is_proved && !point.is_partial {
             state.proved = state.proved.max(Some(point.committed));
         }
         match &state.listeners {
@@ -238,6 +240,24 @@ fn changes(told: &Told, findings: &Findings) -> (Vec<v1::Finding>, Vec<v1::Findi
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn findings_of_age_go_by_points_for_which_every_source_was_read() {
+        let (points, sequence) = (Points::default(), proto_types::Sequence::new(1));
+        let manifest = Arc::new(bundle::Manifest {
+            sequence,
+            key_bundle: proto_types::BundleId::ZERO,
+            form: bundle::Form::Full,
+            totals: bundle::Totals::of(&[]),
+            items: Vec::new(),
+            proofs: Vec::new(),
+        });
+        for (millis, is_partial) in [(1, false), (2, true)] {
+            let (committed, manifest) = (LogTime::from_millis(millis), manifest.clone());
+            points.add(SeenPoint { sequence, committed, manifest, is_partial });
+        }
+        assert_eq!(points.proved(), Some(LogTime::from_millis(1)));
+    }
 
     #[test]
     fn findings_are_raised_when_new_and_cleared_when_over() {

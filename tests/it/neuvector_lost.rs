@@ -111,6 +111,11 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
         [port_of(&neuvector, "edge").await, port_of(&neuvector, "late").await],
         ["tcp/443", "tcp/22"]
     );
+    // The second is of nothing, and has it read those.
+    assert_eq!(
+        neuvector.controller().await.imports().iter().map(Vec::len).collect::<Vec<_>>(),
+        [3, 0]
+    );
     assert!(server.has(INIT).await && neuvector.outlives_a_restart().await);
     proved(&agent).await;
     until_so("it is not empty any more", async || {

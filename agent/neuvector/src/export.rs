@@ -184,7 +184,9 @@ impl Export {
         from.take_while(move |key| key.starts_with(start))
     }
 
-    fn has_endpoint(&self, name: &str) -> bool {
+    /// Whether it has any key of an endpoint.
+    #[must_use]
+    pub fn has_endpoint(&self, name: &str) -> bool {
         self.pairs.contains_key(name) || self.below(&format!("{name}/")).next().is_some()
     }
 

@@ -273,11 +273,11 @@ impl Engine {
     }
 
     /// Tells whoever hears of new points of the newest.
-    fn tell_point(&self, committed_ms: u64) {
+    fn tell_point(&self, committed_ms: u64, is_partial: bool) {
         if let Some(previous) = &self.previous {
             let (sequence, manifest) = (previous.head.sequence, previous.current.clone());
             let committed = LogTime::from_millis(committed_ms);
-            self.points.add(SeenPoint { sequence, committed, manifest });
+            self.points.add(SeenPoint { sequence, committed, manifest, is_partial });
         }
     }
 
@@ -300,7 +300,7 @@ impl Engine {
         if let Some(previous) = &self.previous {
             self.home.store_secret().settle(&previous.keyring)?;
         }
-        self.tell_point(head.as_ref().map_or(0, |head| head.committed_ms));
+        self.tell_point(head.as_ref().map_or(0, |head| head.committed_ms), false);
         self.note_rollback();
         self.synced = true;
         Ok(())
@@ -611,6 +611,9 @@ impl Engine {
         let session = self.session.as_ref().ok_or(BackupError::Lost)?;
         self.runs += 1;
         let spool = self.home.spool(&format!("backup-{}", self.runs));
+        let is_partial = request.changes_only
+            && self.reported.is_some()
+            && self.config.sources.iter().any(|source| source.settings.is_costly());
         let run = Run {
             engine: self,
             session,
@@ -630,7 +633,7 @@ impl Engine {
             }
         };
         let items = outcome.point.items;
-        let point = self.take_over(outcome, spool).await?;
+        let point = self.take_over(outcome, spool, is_partial).await?;
         progress.on(ProgressEvent { items, ..ProgressEvent::begin(Phase::Done) });
         Ok(point)
     }
@@ -641,6 +644,7 @@ impl Engine {
         &mut self,
         outcome: Outcome,
         spool: PathBuf,
+        is_partial: bool,
     ) -> Result<v1::Point, BackupError> {
         let Outcome { point, previous, troubles, has_missed, keep } = outcome;
         self.has_missed = has_missed;
@@ -649,7 +653,7 @@ impl Engine {
         self.tables.note(&previous.current.proofs, &self.env).await;
         self.previous = Some(previous);
         self.look_for_losses();
-        self.tell_point(point.committed_ms);
+        self.tell_point(point.committed_ms, is_partial);
         if let Some(session) = &mut self.session {
             session.blind = None;
         }

@@ -4,10 +4,11 @@ proto_types::finding_kinds! {
     /// A source cannot be reached. Points hold what it had when it last could.
     OUT_OF_REACH = "source-out-of-reach", Critical, ByItself,
         "see that it is there, and that the agent's account may open it; the agent's log says what failed";
-    /// A Vault or Consul does not take the agent's token, which has ended or may not take snapshots.
+    /// A Vault, Consul or NeuVector does not take the agent's token or API key. It has ended or may not do enough, or
+    /// NeuVector has lost its configuration.
     TOKEN_REFUSED = "source-token-refused", Critical, ByItself,
-        "give it a token with the policy of docs/vault.md or docs/consul.md, then `strongroom backup now --config \
-         agent.toml`";
+        "give it a token with the policy of docs/vault.md or docs/consul.md, or a reader's key of NeuVector, then \
+         `strongroom backup now --config agent.toml`; for a NeuVector that is empty: docs/operations/neuvector-lost.md";
     /// Four snapshots in a row were thrown away. They were cut short, damaged, stalled, or of a server that did not lead from
     /// their first byte to their last. Vault sends cut ones with status 200 when its seal does not work.
     SNAPSHOT_SPOILT = "source-snapshot-spoilt", Critical, ByItself,

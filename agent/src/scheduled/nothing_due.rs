@@ -12,14 +12,21 @@ pub(super) fn follows_any(config: &Config) -> bool {
     config.sources.iter().any(|source| source.settings.is_followed())
 }
 
-/// What people are told of such a config. What is not followed is backed up with what is.
+/// What people are told of such a config. What is not followed is backed up with what is, unless it is costly.
 pub(crate) fn finding(config: &Config) -> Option<v1::Finding> {
-    let is_sound = config.backups.is_some() || config.asks_for_no_schedule || follows_any(config);
-    (!is_sound).then(|| {
-        let message = "after the first backup none comes due: the agent has no schedule, and follows no cluster's \
-                       changes";
-        findings::raise(&BACKUPS_NOT_SCHEDULED, "", message)
-    })
+    let is_costly = config.sources.iter().any(|source| source.settings.is_costly());
+    let message = match follows_any(config) {
+        _ if config.backups.is_some() || config.asks_for_no_schedule => return None,
+        true if !is_costly => return None,
+        true => {
+            "the agent has no schedule: a Vault, Consul, NeuVector or command is read once, and not with the changes of \
+                 a cluster"
+        }
+        false => {
+            "after the first backup none comes due: the agent has no schedule, and follows no cluster's changes"
+        }
+    };
+    Some(findings::raise(&BACKUPS_NOT_SCHEDULED, "", message))
 }
 
 #[cfg(test)]
@@ -43,6 +50,7 @@ mod tests {
             (format!("[backups]\nschedule = \"Never\"\n{DIRECTORY}"), false),
             (FOLLOWED.to_owned(), false),
             (format!("{FOLLOWED}{DIRECTORY}"), false),
+            (format!("{FOLLOWED}[[sources]]\nkind = \"neuvector\"\napi_key_file = \"k\"\n"), true),
         ] {
             let config = Config::parse(Path::new("/agent.toml"), &format!("{head}{tables}"));
             let found = finding(&config.unwrap());

@@ -21,6 +21,8 @@ pub(crate) struct SeenPoint {
     pub(crate) sequence: Sequence,
     pub(crate) committed: LogTime,
     pub(crate) manifest: Arc<Manifest>,
+    /// Whether it is known to have a source as the point before has it, because that is costly to read.
+    pub(crate) is_partial: bool,
 }
 
 /// Hears of each new point at once, whatever else goes on.

@@ -48,8 +48,8 @@ proto_types::finding_kinds! {
     SHORT = "source-neuvector-short", Warning, ByItself,
         "back up again; if it stays, look for `lock` in the controllers' logs. skipped.txt in the agent's state_dir names \
          the endpoints";
-    /// Four exports of NeuVector lacked keys that the last point has and that its REST lists still show. The newest
-    /// point has those as the one before.
+    /// Four exports of NeuVector lacked keys that the last point has and that its REST lists still show. Just after
+    /// large deletions the lists lag. An endpoint that is missing altogether the newest point has as the one before.
     LOST = "source-neuvector-lost", Warning, ByItself,
         "back up again; if it stays, look for `lock` in the controllers' logs. skipped.txt in the agent's state_dir names \
          the endpoints";

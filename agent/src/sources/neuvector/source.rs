@@ -46,6 +46,11 @@ pub(super) async fn take(
         .extend(judged.troubles.into_iter().map(|trouble| (trouble, fields_of(trouble, &verdict))));
     found.extend(of_doubt(&doubt));
     found.extend(of_resources(&backup.export, &cluster, opening));
+    // What a controller left out was not deleted. It leaves out all of an endpoint or nothing; REST lists lag.
+    let missed =
+        doubt.lacking.iter().chain(&doubt.lost).filter(|name| !backup.export.has_endpoint(name));
+    let mut left_out: Vec<String> = missed.map(|name| endpoint::path_of(name)).collect();
+    left_out.extend(judged.keeps_last.then(|| SECRET.to_owned()));
     backup.secret.take_if(|_| judged.keeps_last);
     let installation = Installation {
         route: cluster.route.clone(),
@@ -55,11 +60,7 @@ pub(super) async fn take(
     };
     let mut taken = Taken::new(name, &installation, backup);
     found.into_iter().for_each(|(trouble, why)| taken.add_trouble(trouble, why));
-    // What a controller left out was not deleted.
-    let left_out = doubt.lacking.iter().chain(&doubt.lost).map(|name| endpoint::path_of(name));
-    left_out
-        .chain(judged.keeps_last.then(|| SECRET.to_owned()))
-        .for_each(|path| taken.keep_last(path));
+    left_out.into_iter().for_each(|path| taken.keep_last(path));
     Ok(taken)
 }
 

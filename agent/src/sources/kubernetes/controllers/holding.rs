@@ -140,7 +140,7 @@ mod tests {
         let note = |number, paths: &[&str], state| {
             let manifest = std::sync::Arc::new(manifest(paths, state));
             let (sequence, committed) = (Sequence::new(number), LogTime::ZERO);
-            let point = SeenPoint { sequence, committed, manifest };
+            let point = SeenPoint { sequence, committed, manifest, is_partial: false };
             record.point(&point);
             let holding = record.get();
             (holding.key_secret, holding.point.map(|(point, objects)| (point.get(), objects)))

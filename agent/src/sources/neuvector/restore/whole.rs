@@ -155,6 +155,28 @@ impl Whole<'_> {
         }
     }
 
+    /// NeuVector hears of custom resources by its webhook, which starts anew after an import; and it reads all of them
+    /// at the end of an import, even of nothing.
+    async fn have_resources_read(&self) -> Result<(), RestoreError> {
+        let entrance = self.reach.enter(self.reach.door(Need::Write).await?).await?;
+        let ending = async {
+            let (mut nothing, _) = self.reach.export(&entrance, &self.past.backup.export).await?;
+            nothing.pairs.clear();
+            nothing.header.sections.clear();
+            import(&entrance.controller, &entrance.by, &nothing, &self.reach.keys, false)
+                .await
+                .map_err(missed)
+        };
+        let ending = ending.await;
+        entrance.leave().await;
+        match ending? {
+            Ending::Failed(why) => {
+                Err(refusal(Code::Partial, why, "restart its controllers one by one"))
+            }
+            Ending::Done | Ending::Unknown => Ok(()),
+        }
+    }
+
     async fn carry_out(&mut self, run: &Run<'_>) -> Result<(), RestoreError> {
         run.may_go_on().await?;
         let mut objects = self.resources(self.past.point, Turn::Before).restore(run).await?;
@@ -188,7 +210,13 @@ impl Whole<'_> {
         };
         objects.extend(self.resources(self.past.point, Turn::After).restore(run).await?);
         if let Some(later) = &self.later {
-            objects.extend(self.resources(later, Turn::Later).restore(run).await?);
+            let newer = self.resources(later, Turn::Later).restore(run).await?;
+            if !newer.is_empty()
+                && let Err(error) = self.have_resources_read().await
+            {
+                notes.push(format!("NeuVector may not know the newer custom resources before its next start: {error}"));
+            }
+            objects.extend(newer);
         }
         report.items.extend(objects);
         report.notes.splice(0..0, notes);
