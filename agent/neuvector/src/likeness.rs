@@ -171,6 +171,9 @@ impl<'e> Side<'e> {
             "federation" => Likeness::Own("an import leaves the federation as it is"),
             "crd" => Likeness::Own(OF_RESOURCE),
             _ if is_of_resource => Likeness::Own(OF_RESOURCE),
+            _ if endpoint::OF_GROUP.contains(&endpoint) && group["kind"] == "ip_service" => {
+                Likeness::Own("a Service of the cluster decides it")
+            }
             "domain" if found.is_none() && was["dummy"] != true => {
                 Likeness::Own("the cluster has no such namespace")
             }

@@ -62,6 +62,19 @@ fn a_second_export_is_equal_but_for_what_the_controller_decides() {
 }
 
 #[test]
+fn the_group_of_a_service_has_the_address_that_it_has_now() {
+    let [wanted, found] = ["10.96.0.1", "10.43.0.1"].map(|address| {
+        let (mut export, group) =
+            (example(), json!({"kind": "ip_service", "criteria": [{"value": address}]}));
+        change(&mut export, "group/nv.ip.dns", |new| *new = group);
+        export
+    });
+    let likeness =
+        Side { wanted: &wanted, found: &found }.likeness("group/nv.ip.dns", &mut Opener::default());
+    assert!(matches!(likeness, Likeness::Own(_)), "{likeness:?}");
+}
+
+#[test]
 fn a_whole_import_leaves_what_was_learned_and_other_sections() {
     let (mut wanted, mut found) = (example(), example());
     for (key, value) in [

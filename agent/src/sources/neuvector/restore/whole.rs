@@ -91,7 +91,7 @@ impl Whole<'_> {
         report.items.extend(side.surplus().map(surplus));
         report.notes.extend((own > 0).then(|| {
             format!(
-                "not compared: {} that NeuVector decides by itself, from custom resources, namespaces, its \
+                "not compared: {} that NeuVector decides by itself, from custom resources, namespaces, Services, its \
                  federation or what it learns",
                 count(own, "key")
             )
