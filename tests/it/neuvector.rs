@@ -16,7 +16,7 @@ use crate::vault::{
 };
 
 /// What `docs/neuvector.md` lets the Kubernetes source take.
-const OBJECTS: &str = "include = [\"neuvector.com/**\", \"CustomResourceDefinition\", \"core/Secret/neuvector/**\", \
+pub(crate) const OBJECTS: &str = "include = [\"neuvector.com/**\", \"CustomResourceDefinition\", \"core/Secret/neuvector/**\", \
                        \"core/ConfigMap/neuvector/**\"]\n";
 
 /// The table of a NeuVector, with new keys of a reader and of an admin.

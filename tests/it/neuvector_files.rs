@@ -314,6 +314,13 @@ async fn neuvector_files_list_hides_values_get_shows_them_and_diff_tells_fields(
         assert_eq!(listed.contains(&format!(" {row}")), is_there, "{row}: {listed}");
     }
     assert!(!listed.contains(counterpart::EXAMPLE_BIND_PASSWORD));
+    std::fs::write(here.join("other"), r#"{"stringData": {"1": "another"}}"#)
+        .expect("a file can be made");
+    let wrong = shown(here, "list new server --keys other").await;
+    assert!(
+        wrong.contains("bind_password (does not open)") && !listed.contains("not open"),
+        "{wrong}"
+    );
     let rules = run(here, "list new rules").await.success().json();
     let rules: Vec<_> = rules["keys"]
         .as_array()

@@ -9,8 +9,8 @@ use tests::wait::until_so;
 use tests::{Runbook, until};
 
 use crate::kubernetes::{account_with_rights, items};
-use crate::neuvector::{back, change, enrol_with, found, state};
-use crate::vault::{proved, restore, text};
+use crate::neuvector::{OBJECTS, back, change, enrol_with, found, state};
+use crate::vault::{enrol, proved, restore, text};
 
 const INIT: &str = "/api/v1/namespaces/neuvector/configmaps/neuvector-init";
 
@@ -226,6 +226,35 @@ async fn invariant_e1_a_neuvector_that_only_looks_new_is_left_alone_by_the_agent
     assert!(failed["message"].to_string().contains("CONFLICT"), "{failed}");
     assert_eq!((neuvector.starts(), neuvector.controller().await.imports().len()), (2, 0));
     assert!(state(&neuvector).await.contains_key("registry/theirs"));
+}
+
+#[tokio::test]
+async fn neuvector_whose_objects_alone_are_watched_over_keeps_the_secret_that_it_started_with() {
+    let Some(neuvector) = NeuVector::install("neuvector_whose_objects_*", State::Empty).await
+    else {
+        return;
+    };
+    neuvector.server.create(RULES, &rule("edge", 80)).await;
+    let tables = format!(
+        "[[sources]]\nkind = \"kubernetes\"\nkubeconfig = {:?}\n{OBJECTS}\
+         [[sources.controllers]]\nname = \"nv\"\nworkload = \"apps/Deployment/neuvector/neuvector-controller-pod\"\n\
+         vendor = \"neuvector\"\nauto_restore = \"on_empty\"\n",
+        neuvector.admin()
+    );
+    let (_fleet, agent) = enrol(&tables).await;
+    proved(&agent).await;
+    neuvector.next(|next| next.fails = true);
+    neuvector.kill().await;
+    until("that they stopped is told", async || found(&agent, "controller-stopped").await).await;
+    for path in [STORE_SECRET, &format!("{RULES}/edge"), &INIT.replace("init", "custom-rules")] {
+        neuvector.server.delete(path).await;
+    }
+    neuvector.next(|next| next.fails = false);
+    until("the restore is told", async || found(&agent, "controller-restored").await).await;
+    assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
+    let keys = neuvector.keys().await;
+    neuvector.put_keys(&keys).await;
+    assert!(neuvector.outlives_a_restart().await);
 }
 
 #[tokio::test]

@@ -600,6 +600,7 @@ fn operations_every_page_is_followed_by_a_test() {
         "enroll.rs",
         "kubernetes_lost.rs",
         "loss.rs",
+        "neuvector_lost.rs",
         "vault_kubevault.rs",
     ]
     .map(source)

@@ -2,7 +2,7 @@
 //! told as of any that are watched over.
 
 proto_types::finding_kinds! {
-    /// NeuVector's store Secret has other bytes under the number of a key than the last point had: it was deleted and
+    /// NeuVector's store Secret has other bytes under the number of a key than the last point had. It was deleted and
     /// NeuVector made a new one, or somebody replaced it. What was sealed before does not open any more, and at the next
     /// start of a controller the webhooks of admission control stay down.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
@@ -30,7 +30,7 @@ proto_types::finding_kinds! {
     /// ends at once with 254.
     SECRET_SHORT = "source-neuvector-secret-short", Critical, ByItself,
         "remove that key from neuvector-store-secret, or add 32 random bytes under the next number";
-    /// Sealed fields of NeuVector are of no use: they were sealed twice while the store Secret was another, or changed.
+    /// Sealed fields of NeuVector are of no use. They were sealed twice while the store Secret was another, or changed.
     /// NeuVector uses them as passwords all the same.
     DAMAGED = "source-neuvector-damaged", Critical, ByItself,
         "skipped.txt in the agent's state_dir names them: restore those keys from the last proved point with \

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use agent::shown::plain;
-use agent_neuvector::{Field, Shut, about, endpoint, in_order};
+use agent_neuvector::{Export, Field, Opener, Shut, about, endpoint, in_order};
 use clap::Args;
 use proto_types::Code;
 use serde::Serialize;
@@ -39,27 +39,44 @@ struct KeyView {
     place: Option<usize>,
     about: String,
     sealed_fields: Vec<String>,
+    /// Where a store Secret is at hand: those that it does not open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unopened_fields: Option<Vec<String>>,
+}
+
+fn prepare(opener: &mut Opener, export: &Export, is_chosen: &impl Fn(&str) -> bool) {
+    let fields = Field::all(export).into_iter().filter(|field| is_chosen(&field.key));
+    opener.prepare(&fields.collect::<Vec<_>>());
 }
 
 pub(super) fn list(arguments: &ReadArgs, context: &Context) -> Result<()> {
-    let ([export], _) = arguments.keys.open([&arguments.file])?;
+    let ([export], mut opener) = arguments.keys.open([&arguments.file])?;
     warn(&export, &arguments.file, context);
     let is_chosen = chooser(arguments.path.as_deref(), &[&export])?;
-    let view = |(key, place): (&str, Option<usize>)| KeyView {
-        key: format!("{}{key}", endpoint::PREFIX),
-        place,
-        about: about(&export, key, place),
-        sealed_fields: Field::within(key, &export.pairs[key])
-            .into_iter()
-            .map(|field| field.pointer)
-            .collect(),
+    let has_secret = !opener.is_empty();
+    prepare(&mut opener, &export, &is_chosen);
+    let view = |(key, place): (&str, Option<usize>)| {
+        let fields = Field::within(key, &export.pairs[key]);
+        let shut = fields.iter().filter(|field| has_secret && opener.open(field).is_err());
+        KeyView {
+            key: format!("{}{key}", endpoint::PREFIX),
+            place,
+            about: about(&export, key, place),
+            unopened_fields: has_secret
+                .then_some(shut.map(|field| field.pointer.clone()).collect()),
+            sealed_fields: fields.into_iter().map(|field| field.pointer).collect(),
+        }
     };
     let keys = in_order(&export).into_iter().filter(|(key, _)| is_chosen(key)).map(view).collect();
     context.screen.show(&ListView { keys }, |view| {
         let mut rows = Rows::new(&["KEY", "PLACE", "WHAT", "SEALED"]);
-        for KeyView { key, place, about, sealed_fields } in &view.keys {
-            let names: Vec<&str> =
-                sealed_fields.iter().filter_map(|field| field.rsplit('/').next()).collect();
+        for KeyView { key, place, about, sealed_fields, unopened_fields } in &view.keys {
+            let name = |field: &String| {
+                let is_shut = unopened_fields.as_ref().is_some_and(|all| all.contains(field));
+                let name = field.rsplit('/').next().unwrap_or_default();
+                if is_shut { format!("{name} (does not open)") } else { name.to_owned() }
+            };
+            let names: Vec<String> = sealed_fields.iter().map(name).collect();
             let place = place.map(|place| place.to_string()).unwrap_or_default();
             rows.push([&key[endpoint::PREFIX.len()..], &place, about, &names.join(", ")]);
         }
@@ -83,8 +100,7 @@ pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
     let ([export], mut opener) = arguments.keys.open([&arguments.file])?;
     warn(&export, &arguments.file, context);
     let is_chosen = chooser(arguments.path.as_deref(), &[&export])?;
-    let fields = Field::all(&export).into_iter().filter(|field| is_chosen(&field.key));
-    opener.prepare(&fields.collect::<Vec<_>>());
+    prepare(&mut opener, &export, &is_chosen);
     let (mut keys, mut shut) = (Vec::new(), Vec::new());
     for (key, _) in in_order(&export).into_iter().filter(|(key, _)| is_chosen(key)) {
         let (value, closed) = opener.opened(key, &export.pairs[key]);

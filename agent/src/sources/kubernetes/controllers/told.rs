@@ -65,9 +65,9 @@ pub(crate) fn of_trouble(
 }
 
 /// With the option of `restore` that is right for this controller.
-fn by(option: Option<&str>, finding: v1::Finding) -> v1::Finding {
-    let remedy = finding.remedy.replace(TO_CLUSTER, option.unwrap_or(TO_CLUSTER));
-    v1::Finding { remedy, ..finding }
+fn by(option: Option<&str>, mut finding: v1::Finding) -> v1::Finding {
+    finding.remedy = finding.remedy.replace(TO_CLUSTER, option.unwrap_or(TO_CLUSTER));
+    finding
 }
 
 /// What is said of a state of its own that the agent restored by itself. A person clears it.
