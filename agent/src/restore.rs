@@ -146,7 +146,9 @@ impl<'p> Plan<'p> {
         let mut reports = Vec::with_capacity(applied);
         for (part, kept) in self.parts.iter_mut().take(applied).zip(&kept) {
             match part.compare(run).await {
-                Ok(report) => reports.push((part.to(), Report { kept: kept.clone(), ..report })),
+                // A target that was not there before could keep nothing until it was.
+                Ok(report) => reports
+                    .push((part.to(), Report { kept: kept.clone().or(report.kept), ..report })),
                 Err(error) => failure = failure.or(Some(error)),
             }
         }

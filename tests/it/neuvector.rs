@@ -250,6 +250,8 @@ async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told()
     assert_eq!(neuvector.keys().await, rotated);
     neuvector.put_keys(&rotated).await;
     told("proved", &["secret-replaced"]).await;
+    let history = ["backup", "history", "store-secret.json", "--cluster", &agent.cluster];
+    assert!(open(&agent, &history).await.success().stdout.contains("strongroom restore"));
 
     let twice = neuvector.controller().await.seal(&field);
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;

@@ -1,17 +1,21 @@
 //! Every controller of a NeuVector has stopped, in a real API server: restored by a person, by the agent, through the
 //! volume, and into another cluster.
 
+use std::time::Duration;
+
 use counterpart::{EXAMPLE_PASSWORD, Fault, State};
 use proto_types::Code;
 use serde_json::json;
+use tests::Runbook;
 use tests::neuvector::{DEFINITION, NeuVector, RULES, STORE_SECRET, rule};
-use tests::wait::until_so;
-use tests::{Runbook, until};
+use tests::wait::{until_in, until_so};
 
 use crate::kubernetes::{account_with_rights, items};
 use crate::neuvector::{OBJECTS, back, change, enrol_with, found, state};
 use crate::vault::{enrol, proved, restore, text};
 
+/// Controllers count as stopped after 15 s, each start takes seconds, and two cores may be busy.
+const DEADLINE: Duration = Duration::from_secs(180);
 const INIT: &str = "/api/v1/namespaces/neuvector/configmaps/neuvector-init";
 
 async fn port_of(neuvector: &NeuVector, name: &str) -> String {
@@ -70,16 +74,24 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
     for path in [STORE_SECRET, DEFINITION, INIT] {
         server.delete(path).await;
     }
-    until("that they stopped is told", async || found(&agent, "controller-stopped").await).await;
+    until_in(DEADLINE, "that they stopped is told", async || {
+        found(&agent, "controller-stopped").await
+    })
+    .await;
     neuvector.next(|next| next.fails = false);
-    let empty =
-        until("that they are empty is told", async || found(&agent, "controller-empty").await)
-            .await;
+    let empty = until_in(DEADLINE, "that they are empty is told", async || {
+        found(&agent, "controller-empty").await
+    })
+    .await;
     assert!(
         empty["remedy"].as_str().is_some_and(|remedy| remedy.contains("--to-neuvector")),
         "{empty}"
     );
     assert_ne!(neuvector.keys().await, keys);
+    // A real one that finds such a volume never makes these.
+    for key in ["compliance/profile/default", "vulnerability/profile/default"] {
+        change(&neuvector, key, |value| *value = json!(null)).await;
+    }
 
     // With the rights that are printed for a restore, and no others.
     let source = "include = [\"core/ConfigMap/none/none\"]\n[[sources]]\nkind = \"neuvector\"\napi_key_file = \"any\"\n";
@@ -153,7 +165,8 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
     let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
     let (point, then, keys) =
         (proved(&agent).await, state(&neuvector).await, neuvector.keys().await);
-    until("the advice is told", async || found(&agent, "controller-not-spread").await).await;
+    until_in(DEADLINE, "the advice is told", async || found(&agent, "controller-not-spread").await)
+        .await;
     assert!(found(&agent, "controller-no-volume").await.is_none());
     let asked = async |times: usize| {
         let looks = async || {
@@ -187,8 +200,10 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
     // The first import purges every user, and fails.
     neuvector.next(|next| next.faults = vec![Fault::ImportFailsAfter { pairs: 1 }]);
     neuvector.controller().await.fault(Fault::EulaBroken(false));
-    let told =
-        until("the restore is told", async || found(&agent, "controller-restored").await).await;
+    let told = until_in(DEADLINE, "the restore is told", async || {
+        found(&agent, "controller-restored").await
+    })
+    .await;
     assert!(
         told["message"].as_str().is_some_and(|words| words.contains("found it equal")),
         "{told}"
@@ -221,8 +236,10 @@ async fn invariant_e1_a_neuvector_that_only_looks_new_is_left_alone_by_the_agent
     neuvector.controller().await.write_volume(&volume);
     neuvector.next(|next| next.volume = Some(volume));
     neuvector.kill().await;
-    let failed =
-        until("it has looked", async || found(&agent, "controller-restore-failed").await).await;
+    let failed = until_in(DEADLINE, "it has looked", async || {
+        found(&agent, "controller-restore-failed").await
+    })
+    .await;
     assert!(failed["message"].to_string().contains("CONFLICT"), "{failed}");
     assert_eq!((neuvector.starts(), neuvector.controller().await.imports().len()), (2, 0));
     assert!(state(&neuvector).await.contains_key("registry/theirs"));
@@ -245,12 +262,16 @@ async fn neuvector_whose_objects_alone_are_watched_over_keeps_the_secret_that_it
     proved(&agent).await;
     neuvector.next(|next| next.fails = true);
     neuvector.kill().await;
-    until("that they stopped is told", async || found(&agent, "controller-stopped").await).await;
+    until_in(DEADLINE, "that they stopped is told", async || {
+        found(&agent, "controller-stopped").await
+    })
+    .await;
     for path in [STORE_SECRET, &format!("{RULES}/edge"), &INIT.replace("init", "custom-rules")] {
         neuvector.server.delete(path).await;
     }
     neuvector.next(|next| next.fails = false);
-    until("the restore is told", async || found(&agent, "controller-restored").await).await;
+    until_in(DEADLINE, "the restore is told", async || found(&agent, "controller-restored").await)
+        .await;
     assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");
     let keys = neuvector.keys().await;
     neuvector.put_keys(&keys).await;

@@ -265,6 +265,17 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
     }
     assert_eq!((neuvector.keys().await, neuvector.starts()), (more, 1));
 
+    // Who knows the reader's key alone is no restore that was cut off: no password is tried.
+    let admin = state(&neuvector).await["apikey/admin"].clone();
+    remove(&neuvector, &["apikey/admin"]).await;
+    whole(&["--dry-run"]).await.assert_refused(
+        "a reader",
+        Code::PermissionDenied,
+        &["takes nothing"],
+    );
+    assert!(!neuvector.controller().await.requests().contains(&"POST /v1/auth".to_owned()));
+    change(&neuvector, "apikey/admin", |key| *key = admin).await;
+
     // The policy alone leaves users and registries as they are.
     let tables = format!(
         "{}kubeconfig = {:?}\nsections = \"policy\"\n",

@@ -204,16 +204,35 @@ impl Export {
         expected.filter(lacks).map(|endpoint| endpoint.name).collect()
     }
 
-    /// Keys that neither a new installation has, nor its init ConfigMap, its custom resources or its learning bring.
-    pub fn made_by_people(&self) -> impl Iterator<Item = &String> {
-        self.pairs.keys().filter(|key| match endpoint::split(key).0 {
-            "apikey" | "registry" | "sigstore_roots_of_trust" | "script" | "cloud" => true,
-            "group" | "policy" | "admission_control" => {
-                let value = self.value(key);
-                let is_given = value["reserved"] == true || value["critical"] == true;
-                maker(&value) == BY_PEOPLE && !is_given && *key != "admission_control/default/state"
+    /// Keys that neither a new installation has, nor its custom resources or its learning bring. `trusts_init`: nor
+    /// its init ConfigMap, which can make local users, roles and servers, and set the mode of what is learned.
+    pub fn made_by_people(&self, trusts_init: bool) -> impl Iterator<Item = &String> {
+        self.pairs.keys().filter(move |key| {
+            let ((endpoint, name), value) = (endpoint::split(key), self.value(key));
+            let is_theirs = maker(&value) == BY_PEOPLE;
+            let is_set = |field: &str| value[field].as_str().is_some_and(|text| !text.is_empty());
+            match endpoint {
+                "apikey" | "registry" | "sigstore_roots_of_trust" | "script" | "cloud" => true,
+                // Who has signed on by a server is a user from then on.
+                "user" => is_set("server") || !trusts_init && name != "admin",
+                "user_role" | "server" => !trusts_init,
+                "group" if maker(&value) == LEARNED => {
+                    !trusts_init && is_set("policy_mode") && value["policy_mode"] != "Discover"
+                }
+                "group" => is_theirs && value["reserved"] != true,
+                "policy" => is_theirs,
+                "admission_control" => {
+                    is_theirs && value["id"].is_u64() && value["critical"] != true
+                }
+                "response_rule" => is_theirs && (value["disable"] != true || is_set("group")),
+                "dlp_rule" | "waf_rule" => is_theirs && !name.starts_with("sensor."),
+                "process_profile" => value["process"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .any(|rule| maker(rule) == BY_PEOPLE),
+                _ => false,
             }
-            _ => false,
         })
     }
 

@@ -8,6 +8,7 @@ mod export;
 mod field;
 mod file;
 mod flaw;
+mod ids;
 mod likeness;
 mod order;
 mod part;

@@ -187,6 +187,14 @@ impl<'e> Side<'e> {
         }
     }
 
+    /// Network rules that the controller has learned since. A whole import takes them away, and leaves their groups.
+    pub fn learned_since(self) -> impl Iterator<Item = &'e String> {
+        let rules = self.found.below(order::NETWORK_RULES);
+        rules.filter(move |key| {
+            !self.wanted.pairs.contains_key(*key) && maker(&self.found.value(key)) == LEARNED
+        })
+    }
+
     /// Keys that the controller has beside what it was given, and that a whole import takes away.
     pub fn surplus(self) -> impl Iterator<Item = &'e String> {
         let keys = self.found.pairs.keys().filter(move |key| !self.wanted.pairs.contains_key(*key));
@@ -212,8 +220,10 @@ fn is_learned(key: &str, change: &Change) -> bool {
     match (endpoint::split(key).0, change.field.as_str()) {
         ("policy", "ports" | "applications" | "last_modified_at") => true,
         ("process_profile", "process") => {
-            let now = change.new.as_array().map_or(&[][..], Vec::as_slice);
-            change.old.as_array().into_iter().flatten().all(|process| now.contains(process))
+            let [was, is] =
+                [&change.old, &change.new].map(|of| of.as_array().map_or(&[][..], Vec::as_slice));
+            was.iter().all(|process| is.contains(process))
+                && is.iter().all(|process| maker(process) == LEARNED || was.contains(process))
         }
         _ => false,
     }

@@ -8,7 +8,7 @@ use crate::Export;
 use crate::export::{BY_RESOURCE, FEDERATED, maker, parsed};
 
 pub(crate) const NETWORK_RULES: &str = "policy/default/rule/";
-pub(crate) const NETWORK_LIST: &str = "policy/default/ziprules";
+const NETWORK_LIST: &str = "policy/default/ziprules";
 
 /// The key of the list that orders a rule, and the rule's id; none of what is no rule.
 pub(crate) fn list_of(key: &str) -> Option<(String, u64)> {

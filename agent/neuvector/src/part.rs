@@ -6,12 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use serde_json::Value;
 
 use crate::endpoint::{self, OF_GROUP};
-use crate::export::{BY_PEOPLE, BY_RESOURCE, FEDERATED, maker};
-use crate::order::{self, Head, NETWORK_LIST, NETWORK_RULES};
-use crate::{Export, Header, Likeness, Opener, Side, sensor};
-
-/// Rules that people make have lower ids.
-const LEARNED_IDS: u64 = 10_000;
+use crate::export::{BY_RESOURCE, FEDERATED, maker};
+use crate::{Export, Header, Likeness, Opener, Side, ids, order, sensor};
 
 /// Why a key is in a part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +52,7 @@ impl Part {
         opener: &mut Opener,
     ) -> Self {
         let reasons = reasons(past, live, is_chosen, is_excluded);
-        let targets = targets(past, live, &reasons);
+        let targets = ids::targets(past, live, reasons.keys());
         let piece = |(key, reason): (String, Reason)| Piece {
             target: targets.get(&key).unwrap_or(&key).clone(),
             obstacle: obstacle(&key, past, live),
@@ -65,7 +61,7 @@ impl Part {
             reason,
         };
         let pieces = reasons.into_iter().map(piece).collect();
-        let mut part = Self { pieces, wanted: renumbered(past, &targets) };
+        let mut part = Self { pieces, wanted: ids::renumbered(past, &targets) };
         let all = part.likeness(live, opener);
         part.pieces.iter_mut().zip(all).for_each(|(piece, likeness)| piece.likeness = likeness);
         part
@@ -225,7 +221,10 @@ fn reasons(
         groups.extend(OF_GROUP.contains(&endpoint).then(|| name.to_owned()));
         groups.retain(|group| !live.pairs.contains_key(&format!("group/{group}")));
         let of_groups = groups.iter().flat_map(|group| OF_GROUP.map(|of| format!("{of}/{group}")));
-        let role = value["role"].as_str().map(|role| format!("user_role/{role}"));
+        let in_namespaces =
+            value["role_domains"].as_object().into_iter().flat_map(|roles| roles.keys());
+        let roles = value["role"].as_str().into_iter().chain(in_namespaces.map(String::as_str));
+        let role = roles.map(|role| format!("user_role/{role}"));
         for needed in of_groups.chain(sensor::used_by(&key, &value)).chain(role) {
             let is_missing = !live.pairs.contains_key(&needed) && !reasons.contains_key(&needed);
             if is_missing && can_be(&needed) {
@@ -235,56 +234,4 @@ fn reasons(
         }
     }
     reasons
-}
-
-/// NeuVector gives the id of a deleted network rule to the next one. That one stays, and the old one gets another id:
-/// the one that an earlier restore gave it, or a free one.
-fn targets(
-    past: &Export,
-    live: &Export,
-    reasons: &BTreeMap<String, Reason>,
-) -> BTreeMap<String, String> {
-    let ends = |rule: &Value| format!("{} {}", rule["from"], rule["to"]);
-    let content = |rule: &Value| format!("{} {} {}", ends(rule), rule["ports"], rule["action"]);
-    let is_given_away = |key: &&String| {
-        let [was, is] = [past, live].map(|of| of.value(key));
-        key.starts_with(NETWORK_RULES)
-            && maker(&was) == BY_PEOPLE
-            && !is.is_null()
-            && was["created_at"] != is["created_at"]
-            && ends(&was) != ends(&is)
-    };
-    let given_away: Vec<&String> = reasons.keys().filter(is_given_away).collect();
-    if given_away.is_empty() {
-        return BTreeMap::new();
-    }
-    let newer = live.below(NETWORK_RULES).filter(|key| !past.pairs.contains_key(*key));
-    let mut newer: HashMap<String, String> =
-        newer.map(|key| (content(&live.value(key)), key.clone())).collect();
-    let free = (1..LEARNED_IDS).map(|id| format!("{NETWORK_RULES}{id}"));
-    let mut free = free.filter(|key| [past, live].iter().all(|of| !of.pairs.contains_key(key)));
-    let target = |key: &String| {
-        Some((key.clone(), newer.remove(&content(&past.value(key))).or_else(|| free.next())?))
-    };
-    given_away.into_iter().filter_map(target).collect()
-}
-
-fn renumbered(past: &Export, targets: &BTreeMap<String, String>) -> Export {
-    let (mut wanted, mut ids) = (past.clone(), HashMap::new());
-    for (key, target) in targets {
-        let (Some((_, old)), Some((_, new))) = (order::list_of(key), order::list_of(target)) else {
-            continue;
-        };
-        let mut rule = past.value(key);
-        rule["id"] = new.into();
-        wanted.pairs.remove(key);
-        wanted.pairs.insert(target.clone(), rule.to_string());
-        ids.insert(old, new);
-    }
-    if !ids.is_empty() {
-        let head = |head: Head| ids.get(&head.id).map_or(head.clone(), |id| head.renumbered(*id));
-        let heads: Vec<Head> = order::heads(past, NETWORK_LIST).into_iter().map(head).collect();
-        wanted.pairs.insert(NETWORK_LIST.to_owned(), order::text(&heads));
-    }
-    wanted
 }

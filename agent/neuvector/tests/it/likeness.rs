@@ -9,7 +9,7 @@ type Change = fn(&mut Value);
 fn a_second_export_is_equal_but_for_what_the_controller_decides() {
     let differs = |field: &str| Some(Likeness::Differs(vec![field.to_owned()]));
     // None: the controller's own.
-    let rows: [(&str, Change, Option<Likeness>); 13] = [
+    let rows: [(&str, Change, Option<Likeness>); 14] = [
         ("user/admin", |user| user["login_count"] = 9.into(), Some(Likeness::Equal)),
         ("user/admin", |user| user["role"] = "reader".into(), differs("role")),
         ("group/quay-db", |group| *group = Value::Null, Some(Likeness::Missing)),
@@ -17,7 +17,12 @@ fn a_second_export_is_equal_but_for_what_the_controller_decides() {
         ("group/quay-db", |group| group["cfg_type"] = 3.into(), None),
         // People set the mode of what is learned.
         ("group/nodes", |group| group["policy_mode"] = "Protect".into(), differs("policy_mode")),
-        ("process_profile/nodes", |profile| profile["process"] = json!([{"name": "sh"}]), None),
+        ("process_profile/nodes", |profile| profile["process"] = json!([{"cfg_type": 1}]), None),
+        (
+            "process_profile/nodes",
+            |profile| profile["process"] = json!([{"cfg_type": 2}]),
+            differs("process"),
+        ),
         (
             "process_profile/quay-db",
             |profile| profile["process"] = json!([{"name": "sh"}]),
@@ -82,12 +87,41 @@ fn a_whole_import_leaves_what_was_learned_and_other_sections() {
         ("file_rule/nv.shop", json!({})),
         ("group/mine", json!({"cfg_type": 2})),
         ("user/mine", json!({})),
+        ("policy/default/rule/10001", json!({"cfg_type": 1})),
     ] {
         change(&mut found, key, |new| *new = value);
     }
     let surplus =
         |wanted: &Export| Side { wanted, found: &found }.surplus().cloned().collect::<Vec<_>>();
     assert_eq!(surplus(&wanted), ["group/mine", "user/mine"]);
+    let learned: Vec<_> =
+        Side { wanted: &wanted, found: &found }.learned_since().cloned().collect();
+    assert_eq!(learned, ["policy/default/rule/10001"]);
     wanted.header.sections = vec!["policy".to_owned()];
     assert_eq!(surplus(&wanted), ["group/mine"]);
+}
+
+#[test]
+fn what_people_made_is_told_from_what_an_init_config_map_can_make() {
+    for (key, value, expected) in [
+        ("user/nina", json!({"server": ""}), [true, false]),
+        ("user/ldap1:nina", json!({"server": "ldap1"}), [true, true]),
+        ("server/saml1", json!({}), [true, false]),
+        ("group/nv.web", json!({"cfg_type": 1, "policy_mode": "Protect"}), [true, false]),
+        ("group/nv.web", json!({"cfg_type": 1, "policy_mode": "Discover"}), [false, false]),
+        (
+            "process_profile/nv.web",
+            json!({"cfg_type": 1, "process": [{"cfg_type": 2}]}),
+            [true, true],
+        ),
+        ("dlp_rule/cards", json!({"cfg_type": 2}), [true, true]),
+        ("waf_rule/sensor.log4shell", json!({"cfg_type": 2}), [false, false]),
+        ("response_rule/default/rule/8", json!({"cfg_type": 2}), [true, true]),
+        ("response_rule/default/rule/7", json!({"cfg_type": 2, "disable": true}), [false, false]),
+    ] {
+        let mut export = example();
+        change(&mut export, key, |new| *new = value);
+        let is_theirs = |trusts_init| export.made_by_people(trusts_init).any(|made| made == key);
+        assert_eq!([false, true].map(is_theirs), expected, "{key}");
+    }
 }

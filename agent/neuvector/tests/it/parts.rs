@@ -134,3 +134,61 @@ fn a_rule_brings_the_groups_that_are_missing_and_a_group_its_sensors_with_their_
     assert_eq!(after.value("policy/default/rule/3"), Value::Null);
     assert!(part.likeness(&after, &mut Opener::default()).iter().all(|of| *of == Likeness::Equal));
 }
+
+#[test]
+fn a_rule_whose_id_went_to_another_comes_back_beside_it_once() {
+    let admission = |rest: &str| format!("admission_control/default/rule/validate/{rest}");
+    let (response, network) = ("response_rule/default/rule/", "policy/default/rule/");
+    for (key, holder, newer, expected) in [
+        (
+            admission("exception/1002"),
+            admission("deny/1002"),
+            json!({}),
+            admission("exception/1003"),
+        ),
+        (
+            admission("deny/1000"),
+            admission("deny/1000"),
+            json!({"comment": "new"}),
+            admission("deny/1003"),
+        ),
+        (
+            format!("{response}2"),
+            format!("{response}2"),
+            json!({"group": "quay-db"}),
+            format!("{response}3"),
+        ),
+        (
+            format!("{network}3"),
+            format!("{network}3"),
+            json!({"from": "quay-partners", "to": "quay-db"}),
+            format!("{network}4"),
+        ),
+    ] {
+        let (past, mut live) = (example(), example());
+        live.pairs.remove(&key);
+        change(&mut live, &holder, |rule| *rule = newer.clone());
+        let after = imported(&part(&past, &live, |chosen| chosen == key), &live);
+        assert_eq!(
+            (after.value(&holder), &after.value(&expected)["comment"]),
+            (newer, &past.value(&key)["comment"]),
+            "{key}"
+        );
+        let again = part(&past, &after, |chosen| chosen == key).pieces.remove(0);
+        assert_eq!((again.target, again.likeness), (expected, Likeness::Equal));
+    }
+}
+
+#[test]
+fn a_user_brings_the_roles_of_its_namespaces() {
+    let mut past = example();
+    change(&mut past, "user/nina", |user| {
+        *user = json!({"role": "", "role_domains": {"tills": ["shop"]}})
+    });
+    change(&mut past, "user_role/tills", |role| *role = json!({}));
+    let pieces = part(&past, &example(), |key| key == "user/nina").pieces;
+    assert_eq!(
+        pieces.iter().map(|piece| &*piece.key).collect::<Vec<_>>(),
+        ["user/nina", "user_role/tills"]
+    );
+}

@@ -29,6 +29,15 @@ pub(super) fn is_unknown(answer: &Answer) -> bool {
     matches!(answer.status, StatusCode::UNAUTHORIZED | StatusCode::REQUEST_TIMEOUT)
 }
 
+/// What a controller tells without a login.
+pub(super) struct Eula {
+    /// Whether `admin` still has the bootstrap password. So it is in a new installation, and in one where all sign on
+    /// by another way.
+    pub(super) awaits_first_login: bool,
+    /// Whether anybody has used its console.
+    pub(super) is_accepted: bool,
+}
+
 /// One controller.
 #[derive(Clone)]
 pub(super) struct Controller(Server);
@@ -62,11 +71,13 @@ impl Controller {
         }
     }
 
-    /// Whether `admin` still has the bootstrap password. So it is in a new installation, and in one where all sign on
-    /// by another way.
-    pub(super) async fn awaits_first_login(&self) -> Result<bool, ServerError> {
+    pub(super) async fn eula(&self) -> Result<Eula, ServerError> {
         let eula: Value = self.0.look("eula").await?.json()?;
-        Ok(eula["bootstrap_password_command"].as_str().is_some_and(|command| !command.is_empty()))
+        let command = eula["bootstrap_password_command"].as_str().unwrap_or_default();
+        Ok(Eula {
+            awaits_first_login: !command.is_empty(),
+            is_accepted: eula["eula"]["accepted"] == true,
+        })
     }
 
     /// The role of a key; none of one that it does not know.

@@ -6,14 +6,14 @@ proto_types::finding_kinds! {
     /// NeuVector made a new one, or somebody replaced it. What was sealed before does not open any more, and at the next
     /// start of a controller the webhooks of admission control stay down.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
-        "before any controller starts, and before anybody saves a setting, put the old one back: `strongroom restore --to \
-         DIR --source SOURCE --include store-secret.json`, `kubectl replace -f DIR/store-secret.json`. Then, or if NeuVector \
-         was installed anew, `strongroom finding clear`";
+        "before any controller starts, and before anybody saves a setting, put the old one back: `strongroom backup \
+         history store-secret.json --cluster NAME --kek kek.key` prints the command that writes each version, and `kubectl \
+         replace -f` takes that of before this finding. Then, or if NeuVector was installed anew, `strongroom finding clear`";
     /// NeuVector's store Secret is gone. The newest point has that of the one before. A controller makes a new one
     /// within seconds, which opens nothing.
     SECRET_DELETED = "source-neuvector-secret-deleted", Critical, ByItself,
-        "put it back before any controller starts: `strongroom restore --to DIR --source SOURCE --include \
-         store-secret.json`, then `kubectl create -f DIR/store-secret.json`";
+        "put it back before any controller starts: `strongroom restore --cluster NAME --kek kek.key --to DIR --source \
+         SOURCE --include store-secret.json`, then `kubectl create -f DIR/store-secret.json`";
     /// NeuVector's store Secret, or one of its keys, opens none of the fields that it should. Where the last point had
     /// other keys, the newest has those.
     SECRET_WRONG = "source-neuvector-secret-wrong", Critical, ByItself,

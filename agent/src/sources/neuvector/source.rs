@@ -151,7 +151,7 @@ fn of_resources(export: &Export, cluster: &Cluster, opening: &Opening<'_>) -> Fo
             && kinds.iter().all(|(group, kind)| source.policy.lists(&KindName::new(group, kind)))
     };
     let is_by_hand =
-        export.made_by_people().any(|key| endpoint::of_key(key).is_some_and(|of| of.is_open()));
+        export.made_by_people(true).any(|key| endpoint::of_key(key).is_some_and(|of| of.is_open()));
     let all = [
         (!configs_of(opening.sources).any(takes_them), troubles::RESOURCES_NOT_KEPT),
         (is_by_hand && !export.has_resources(), troubles::NO_RESOURCES),

@@ -63,7 +63,7 @@ impl State {
                     return Ok(Objects::Held);
                 }
             }
-            is_empty &= controller.awaits_first_login().await?;
+            is_empty &= controller.eula().await?.awaits_first_login;
         }
         Ok(if is_empty { Objects::Empty } else { Objects::Unknown })
     }

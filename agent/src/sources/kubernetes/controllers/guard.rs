@@ -239,7 +239,10 @@ impl ControllerGuard {
             Some(Trouble::Missing | Trouble::Stopped) | None => None,
         };
         if empty.is_none() && self.unfinished.is_none() {
-            self.failures = Failures::default();
+            // One that was found not to be empty is told of until it is seen to have its state.
+            if self.place.own().is_none() || self.objects() == Objects::Held {
+                self.failures = Failures::default();
+            }
             return Ok(());
         }
         let is_due = self.memory.runs() && env.clock.elapsed_millis() >= self.failures.again;

@@ -270,6 +270,14 @@ impl Part for Keys<'_> {
     fn apply<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, ()> {
         Box::pin(async move {
             self.report = self.carry_out(run).await?;
+            let all = self.part.pieces.iter().zip(&self.lines).zip(&mut self.report.items);
+            for ((piece, line), item) in
+                all.filter(|((_, line), _)| line.action == Action::Unchanged)
+            {
+                if let Likeness::Own(why) = piece.likeness {
+                    *item = line.ended(Outcome::Skipped, format!("not as in the point: {why}"));
+                }
+            }
             Ok(())
         })
     }

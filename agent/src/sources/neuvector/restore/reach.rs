@@ -94,7 +94,6 @@ pub(super) struct Reach<'t> {
     pub(super) keys: Vec<ApiKey>,
     /// Of the point's controllers.
     release: Option<Version>,
-    /// Whether this restore has changed the bootstrap password.
     has_entered: Cell<bool>,
 }
 
@@ -225,22 +224,31 @@ impl<'t> Reach<'t> {
             }
             knows_a_key = true;
         }
-        if controller.awaits_first_login().await.map_err(missed)? && !knows_a_key {
+        let eula = controller.eula().await.map_err(missed)?;
+        if eula.awaits_first_login && !knows_a_key {
             return Ok(Door::New(controller));
         }
         // Five wrong passwords block a user for an hour: none is tried that has no reason to be right.
         let mut logins = Vec::from_iter(self.target.login.clone());
-        if logins.is_empty() && self.target.restorer != Restorer::Agent(Try::First)
-            || self.has_entered.get()
-        {
+        let may_be_begun = logins.is_empty()
+            && !knows_a_key
+            && !eula.is_accepted
+            && self.target.restorer != Restorer::Agent(Try::First);
+        if may_be_begun || self.has_entered() {
             logins.extend(self.bootstrap().await?.map(|[_, changed]| (ADMIN.to_owned(), changed)));
         }
         for (user, password) in logins {
             if let Some(by) = controller.log_in(&user, &password, None).await.map_err(missed)? {
+                self.has_entered.set(self.has_entered() || may_be_begun);
                 return Ok(Door::Open(Entrance { controller, by }));
             }
         }
         Ok(Door::Shut(controller))
+    }
+
+    /// Whether this restore, or one that was cut off, has made the first login.
+    pub(super) fn has_entered(&self) -> bool {
+        self.has_entered.get()
     }
 
     /// The bootstrap password, and what a restore makes of it.
@@ -292,7 +300,7 @@ impl<'t> Reach<'t> {
                 Code::PermissionDenied,
                 format!("{} takes nothing that is at hand as an admin's", controller.address()),
                 "give an API key of the role admin by --neuvector-key-file, or the password of `admin` by \
-                 --neuvector-password-file",
+                 --neuvector-password-file. A try without may count as a failed login of `admin`, and five block it",
             ),
         }
     }

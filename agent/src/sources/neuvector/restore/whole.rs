@@ -184,6 +184,9 @@ impl Whole<'_> {
         if matches!(self.found, Found::Away) {
             self.reach.await_start(keys.as_ref(), run).await?;
             self.look_into().await?;
+            if let Found::Empty(live) = &self.found {
+                self.report.kept = self.past.keep(live.clone(), &self.reach, run).await?;
+            }
         }
         let mut notes = Vec::new();
         match (&self.found, &keys) {
@@ -220,7 +223,7 @@ impl Whole<'_> {
         }
         report.items.extend(objects);
         report.notes.splice(0..0, notes);
-        self.report = report;
+        self.report = Report { kept: self.report.kept.take(), ..report };
         Ok(())
     }
 }

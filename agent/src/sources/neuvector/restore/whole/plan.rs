@@ -15,6 +15,10 @@ use crate::archives::{Line, refusal};
 use crate::kubernetes::controllers::own::Try;
 use crate::restore::{Action, Report, RestoreError};
 
+/// Controllers that find a volume with nothing on it take that for restored, and never make these.
+const OF_FIRST_START: [&str; 5] =
+    ["pwd_profile", "dlp_rule", "waf_rule", "compliance", "vulnerability"];
+
 pub(in super::super) async fn plan<'p>(
     past: Past<'p>,
     reach: Reach<'p>,
@@ -165,8 +169,12 @@ pub(super) fn judge(
     }
     // Whoever made a key to restore by has made nothing that they would miss.
     let own = reach.target.key.as_ref().map(agent_neuvector::ApiKey::key);
-    let mut made = live.made_by_people().filter(|key| Some(*key) != own.as_ref()).peekable();
-    let is_empty = doubt.words().is_none() && made.peek().is_none() && is.is_empty();
+    let made = live.made_by_people(reach.has_entered());
+    let mut made = made.filter(|key| Some(*key) != own.as_ref()).peekable();
+    let is_seen = doubt.took.is_none()
+        && doubt.lost.is_empty()
+        && doubt.lacking.iter().all(|name| OF_FIRST_START.contains(name));
+    let is_empty = is_seen && made.peek().is_none() && is.is_empty();
     let side = Side { wanted, found: &live };
     let is_the_points = |key: &String| {
         wanted.pairs.contains_key(key)
@@ -225,7 +233,16 @@ fn of_keys(past: &Past<'_>, found: &Found) -> Vec<Line> {
     let purged = |key: &String| {
         Line::new(&endpoint::path_of(key), "key", in_the_way, "the point lacks it: it is removed")
     };
-    wanted.pairs.keys().map(line).chain(side.surplus().map(purged)).collect()
+    let mut lines: Vec<Line> =
+        wanted.pairs.keys().map(line).chain(side.surplus().map(purged)).collect();
+    if lines.iter().any(|line| line.action != Action::Unchanged) {
+        let reason = "learned since: it is removed, and its groups stay in their mode";
+        lines.extend(
+            side.learned_since()
+                .map(|key| Line::new(&endpoint::path_of(key), "key", in_the_way, reason)),
+        );
+    }
+    lines
 }
 
 fn of_import(wanted: &Export, found: &Found) -> Vec<String> {

@@ -1,0 +1,105 @@
+//! NeuVector gives the id of a deleted rule to the next one. That one stays, and the old one comes back under another
+//! id: the one that an earlier restore gave it, or a free one.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+
+use serde_json::Value;
+
+use crate::export::{BY_PEOPLE, maker};
+use crate::order::{self, Head};
+use crate::{Export, endpoint};
+
+/// Those that people's rules have.
+fn ids_of(key: &str) -> Range<u64> {
+    if key.starts_with("admission_control/") { 1000..100_000 } else { 1..10_000 }
+}
+
+/// The keys that a rule with this id would have beside this one: denials and exceptions share their ids.
+fn keys_of(key: &str, id: u64) -> Vec<String> {
+    let folder = key.rsplit_once('/').unwrap_or_default().0;
+    match folder.rsplit_once('/').filter(|_| key.starts_with("admission_control/")) {
+        Some((above, _)) => {
+            ["deny", "exception"].map(|kind| format!("{above}/{kind}/{id}")).to_vec()
+        }
+        None => vec![format!("{folder}/{id}")],
+    }
+}
+
+/// What a rule does, whatever its id and its times.
+fn content(key: &str, rule: &Value) -> String {
+    let fields =
+        ["from", "to", "ports", "action", "event", "group", "conditions", "actions", "criteria"];
+    let folder = key.rsplit_once('/').unwrap_or_default().0;
+    fields.iter().fold(folder.to_owned(), |text, field| format!("{text} {}", rule[field]))
+}
+
+/// Whether a live rule is another than the past one of its key, and not that one changed. Only network rules say when
+/// they were made.
+fn is_another(key: &str, was: &Value, is: &Value) -> bool {
+    let differs = |field: &str| was[field] != is[field];
+    match endpoint::split(key).0 {
+        "policy" => differs("created_at") && content(key, was) != content(key, is),
+        "response_rule" => differs("event") || differs("group"),
+        _ => differs("comment") && was["criteria"][0]["name"] != is["criteria"][0]["name"],
+    }
+}
+
+/// Of these keys those that are given away, each with the one in its place.
+pub(crate) fn targets<'k>(
+    past: &Export,
+    live: &Export,
+    keys: impl Iterator<Item = &'k String>,
+) -> BTreeMap<String, String> {
+    let is_given_away = |key: &&String| {
+        let (Some((_, id)), was) = (order::list_of(key), past.value(key)) else { return false };
+        let has_it = |other: &String| {
+            live.pairs.contains_key(other)
+                && (other != *key || is_another(key, &was, &live.value(key)))
+        };
+        maker(&was) == BY_PEOPLE && keys_of(key, id).iter().any(has_it)
+    };
+    let given_away: Vec<&String> = keys.filter(is_given_away).collect();
+    let newer = live.pairs.keys().filter(|key| {
+        !given_away.is_empty() && order::list_of(key).is_some() && !past.pairs.contains_key(*key)
+    });
+    let mut newer: HashMap<String, String> =
+        newer.map(|key| (content(key, &live.value(key)), key.clone())).collect();
+    let mut left = HashMap::<&str, Range<u64>>::new();
+    let target = |key: &'k String| {
+        let is_free = |id: &u64| {
+            keys_of(key, *id)
+                .iter()
+                .all(|key| !past.pairs.contains_key(key) && !live.pairs.contains_key(key))
+        };
+        let free = || {
+            let id =
+                left.entry(endpoint::split(key).0).or_insert_with(|| ids_of(key)).find(is_free)?;
+            Some(format!("{}/{id}", key.rsplit_once('/')?.0))
+        };
+        Some((key.clone(), newer.remove(&content(key, &past.value(key))).or_else(free)?))
+    };
+    given_away.into_iter().filter_map(target).collect()
+}
+
+/// The past with these rules under their targets, in their lists too.
+pub(crate) fn renumbered(past: &Export, targets: &BTreeMap<String, String>) -> Export {
+    let (mut wanted, mut lists) = (past.clone(), HashMap::<String, HashMap<u64, u64>>::new());
+    for (key, target) in targets {
+        let (Some((list, old)), Some((_, new))) = (order::list_of(key), order::list_of(target))
+        else {
+            continue;
+        };
+        let mut rule = past.value(key);
+        rule["id"] = new.into();
+        wanted.pairs.remove(key);
+        wanted.pairs.insert(target.clone(), rule.to_string());
+        lists.entry(list).or_default().insert(old, new);
+    }
+    for (list, ids) in lists {
+        let head = |head: Head| ids.get(&head.id).map_or(head.clone(), |id| head.renumbered(*id));
+        let heads: Vec<Head> = order::heads(past, &list).into_iter().map(head).collect();
+        wanted.pairs.insert(list, order::text(&heads));
+    }
+    wanted
+}
