@@ -196,12 +196,19 @@ impl Export {
     pub fn lacking(&self) -> Vec<&'static str> {
         let is_old = self.header.release().is_some_and(|release| release < Version::FIVE);
         let lacks = |of: &&endpoint::Endpoint| match of.name {
-            "policy" => order::lacks_list(self),
+            "policy" => order::is_half(self),
             name if is_old && !["user", "system", "group"].contains(&name) => false,
             name => of.is_always && !self.has_endpoint(name),
         };
         let expected = endpoint::ALL.iter().filter(|endpoint| self.header.has(endpoint.section));
         expected.filter(lacks).map(|endpoint| endpoint.name).collect()
+    }
+
+    /// Endpoints without a key that may have none: nothing in an export says whether they were left out.
+    #[must_use]
+    pub fn empty(&self) -> Vec<&'static str> {
+        let may_be = endpoint::ALL.iter().filter(|of| !of.is_always && self.header.has(of.section));
+        may_be.map(|of| of.name).filter(|name| !self.has_endpoint(name)).collect()
     }
 
     /// Keys that neither a new installation has, nor its custom resources or its learning bring. `trusts_init`: nor

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use serde_json::value::RawValue;
 
 use crate::Export;
-use crate::export::{BY_RESOURCE, FEDERATED, maker, parsed};
+use crate::export::{BY_PEOPLE, BY_RESOURCE, FEDERATED, maker, parsed};
 
 pub(crate) const NETWORK_RULES: &str = "policy/default/rule/";
 const NETWORK_LIST: &str = "policy/default/ziprules";
@@ -33,11 +33,14 @@ pub(crate) fn is_list(key: &str) -> bool {
     )
 }
 
-/// Whether there are network rules and nothing that puts them in force. Before 3.2.1 the list had another name.
-pub(crate) fn lacks_list(export: &Export) -> bool {
+/// Whether there are network rules and nothing that puts them in force, or a list that names some and none of them.
+/// Before 3.2.1 the list had another name.
+pub(crate) fn is_half(export: &Export) -> bool {
     let lists = [NETWORK_LIST, "policy/default/rules"];
-    export.below(NETWORK_RULES).next().is_some()
-        && !lists.iter().any(|list| export.pairs.contains_key(*list))
+    match export.below(NETWORK_RULES).next() {
+        Some(_) => !lists.iter().any(|list| export.pairs.contains_key(*list)),
+        None => heads(export, NETWORK_LIST).iter().any(|head| head.maker == BY_PEOPLE),
+    }
 }
 
 /// One entry of a list.

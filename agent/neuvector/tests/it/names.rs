@@ -53,6 +53,7 @@ fn an_export_lacks_what_a_missed_lock_leaves_out_and_not_what_a_new_installation
         ("policy/", "all", &[][..]),
         ("registry/", "all", &[]),
         ("policy/default/ziprules", "all", &["policy"]),
+        ("policy/default/rule/", "all", &["policy"]),
         ("user/", "all", &["user"]),
         ("user/", "policy", &[]),
         ("scan", "all", &["scan"]),
@@ -61,6 +62,7 @@ fn an_export_lacks_what_a_missed_lock_leaves_out_and_not_what_a_new_installation
         export.pairs.retain(|key, _| !key.starts_with(gone));
         export.header.sections = vec![sections.to_owned()];
         assert_eq!(export.lacking(), expected, "{gone}");
+        assert_eq!(export.empty().contains(&"registry"), gone == "registry/", "{gone}");
     }
 }
 

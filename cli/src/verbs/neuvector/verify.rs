@@ -39,6 +39,8 @@ struct View<'a> {
     /// How many keys each has.
     endpoints: BTreeMap<&'a str, usize>,
     lacking: &'a [&'static str],
+    /// Endpoints without a key, of which nobody can tell whether they had one.
+    empty: Vec<&'static str>,
     /// Whether a store Secret was at hand.
     has_secret: bool,
     sealed_fields: usize,
@@ -83,6 +85,7 @@ pub(super) fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
         keys: export.pairs.len(),
         endpoints,
         lacking: &verdict.lacking,
+        empty: export.empty(),
         has_secret,
         sealed_fields: verdict.fields.len(),
         opened_fields: verdict.fields.len() - verdict.shut().count(),
@@ -163,6 +166,8 @@ fn describe(view: &View<'_>, export: &Export) -> String {
         (!view.lacking.is_empty())
             .then(|| ("lacks", format!("all of {}", view.lacking.join(", ")))),
     );
+    let empty = format!("{}: a file cannot show whether these had keys", view.empty.join(", "));
+    rows.extend((!view.empty.is_empty()).then_some(("empty", empty)));
     for (number, KeyView { sealed, opened }) in &view.fields_by_key {
         let fields = count(*sealed as u64, "field");
         rows.push((
