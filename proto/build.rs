@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "common",
     "fleet",
     "catalog",
@@ -18,6 +18,7 @@ const FILES: [&str; 12] = [
     "enrolment",
     "keys",
     "acts",
+    "policy",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

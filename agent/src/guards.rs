@@ -1,6 +1,7 @@
 //! Watching over what the agent's sources name, and over the agent itself: what people are told while
 //! it runs. Looks once a second at what is known, and asks nobody.
 
+mod holds;
 mod notes;
 
 use std::collections::BTreeMap;
@@ -122,6 +123,7 @@ async fn keep_on(
         told.extend(OF_AGENT.map(|kind| ((kind.name.to_owned(), String::new()), None)));
     }
     let since = notes.known().since_ms.map_or_else(|| env.clock.now(), LogTime::from_millis);
+    let mut holds = holds::Holds::default();
     loop {
         let (now, proved) = (env.clock.elapsed_millis(), points.proved());
         let found = guards.iter_mut().flat_map(|guard| guard.look(now));
@@ -155,6 +157,9 @@ async fn keep_on(
             ..Known::default()
         };
         notes.note(env, known).await;
+        let wanted = guards.iter().flat_map(|guard| guard.wanted()).collect();
+        let mut all: Vec<&mut Box<dyn Guard>> = guards.iter_mut().collect();
+        looking_on(&mut all, env, holds.keep(wanted, service, env)).await;
         for place in 0..guards.len() {
             let mut others: Vec<&mut Box<dyn Guard>> = guards.iter_mut().collect();
             let guard = others.remove(place);

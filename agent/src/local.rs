@@ -14,7 +14,7 @@ use proto::fleet_client::FleetClient;
 use proto::local_socket;
 use proto::v1;
 use proto::v1::local_agent_server::LocalAgent;
-use proto_types::{ClusterId, Code};
+use proto_types::{ClusterId, Code, LogTime, Sequence};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedMutexGuard, mpsc};
 use tokio::time::Instant;
@@ -188,6 +188,11 @@ impl Local {
         (raise, clear): (Vec<v1::Finding>, Vec<v1::Finding>),
     ) -> Result<(), ApiError> {
         self.engine.lock().await.tell(raise, clear).await
+    }
+
+    /// Holds a point of its cluster; also while a backup runs.
+    pub(crate) async fn hold(&self, point: Sequence, until: LogTime) -> Result<(), ApiError> {
+        crate::point_store::hold(&self.client, &self.cluster, point, until).await
     }
 
     /// Ends the engine well, once its backup has ended.

@@ -22,6 +22,7 @@ use proto_types::{
 use serde::{Deserialize, Serialize};
 
 pub use fleet::FleetPointStore;
+pub(crate) use fleet::hold;
 pub(crate) use read::{ChannelReader, RangeRead, coalesce, pump, read_all};
 
 use crate::export::ExportError;

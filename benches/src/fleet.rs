@@ -8,6 +8,7 @@ mod points;
 mod puts;
 mod rates;
 mod restart;
+mod retention;
 mod saving;
 mod transfer;
 
@@ -75,6 +76,17 @@ pub(crate) fn measure_sizes(
     end(fleet, &directory)
 }
 
+/// Measures what policies cost and save, and reports.
+pub(crate) fn measure_retention(program: &Program, work: &Path, report: &mut Report) -> Result<()> {
+    let directory = work.join("retention");
+    for measure in [retention::measure, retention::measure_year] {
+        let (runtime, mut fleet, _) = start(program, &directory)?;
+        measure(&runtime, &mut fleet, &directory, report)?;
+        end(fleet, &directory)?;
+    }
+    Ok(())
+}
+
 fn start(program: &Program, directory: &Path) -> Result<(Runtime, Fleet, Option<Etcd>)> {
     proto::tls::install_crypto_provider();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -83,7 +95,7 @@ fn start(program: &Program, directory: &Path) -> Result<(Runtime, Fleet, Option<
     if etcd.is_none() {
         say(&format!("etcd is {}", etcd::HOW));
     }
-    runtime.block_on(agents::enrol(&fleet, CROWD))?;
+    runtime.block_on(agents::enrol(&fleet, 0..CROWD))?;
     Ok((runtime, fleet, etcd))
 }
 

@@ -92,6 +92,8 @@ enum Group {
     Kubernetes,
     /// Planned transfers; snapshots and restarts of a fleet with 100,000 points
     Fleet,
+    /// The first policy of 2,000 clusters of 200 points; a year of one cluster with and without one
+    Retention,
 }
 
 fn main() -> Result<()> {
@@ -139,6 +141,9 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
     }
     if wanted(Group::Fleet) {
         fleet::measure_sizes(&program, &work, arguments.tenfold, &mut report)?;
+    }
+    if wanted(Group::Retention) {
+        fleet::measure_retention(&program, &work, &mut report)?;
     }
     report.finish(arguments.check)
 }

@@ -122,6 +122,9 @@ pub enum Command {
     /// Register and list workload clusters
     #[command(subcommand)]
     Cluster(cluster::Verb),
+    /// Say what is kept of which clusters, and for how long
+    #[command(subcommand)]
+    Policy(crate::verbs::policy::Verb),
     /// Let operators in, list them, and revoke what they have
     #[command(subcommand)]
     Operator(operator::Verb),

@@ -7,6 +7,7 @@
 //! tls/authority.pem  tls/authority.key                  what it certifies joining coordinators with
 //! tls/authority.sealed                                  first coordinator only: the root's key, sealed
 //! tls/admin.pem                                         the same: the first admin's certificate, to be listed
+//! policy.yaml                                           the same: what the fleet was founded to keep, if anything
 //! settings/                                             files that sections taken over name
 //! data/                                                 made at its first start
 //! ```
@@ -27,6 +28,8 @@ pub const CONFIG: &str = "coordinator.toml";
 pub const TLS: &str = "tls";
 /// Name of the coordinator's private key in it.
 pub const NODE_KEY: &str = "node.key";
+/// Name of the policy file that a fleet is founded with, beside the config file.
+const POLICY: &str = "policy.yaml";
 
 /// All that is told a new coordinator.
 pub struct CoordinatorFiles<'a> {
@@ -64,6 +67,8 @@ pub struct CoordinatorFiles<'a> {
     pub sealed: Option<&'a [u8]>,
     /// PEM text of the first admin's certificate, on the first coordinator.
     pub admin: Option<&'a str>,
+    /// Text of the policy file that the fleet is founded with, on the first coordinator.
+    pub policy: Option<&'a str>,
     /// What is the same on every coordinator of the fleet.
     pub settings: &'a Settings,
 }
@@ -105,6 +110,8 @@ struct Fleet<'a> {
     name: &'a str,
     recovery_hpke: String,
     recovery_signing: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy: Option<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -141,6 +148,9 @@ impl CoordinatorFiles<'_> {
         if let Some(admin) = self.admin {
             create("admin.pem", admin.as_bytes())?;
         }
+        if let Some(policy) = self.policy {
+            private_file::create(&directory.join(POLICY), policy.as_bytes())?;
+        }
         for file in self.settings.files() {
             let path = directory.join(&file.path);
             private_file::make_directory(path.parent().unwrap_or(directory))?;
@@ -169,6 +179,7 @@ impl CoordinatorFiles<'_> {
                 name: self.fleet_name,
                 recovery_hpke: hex::encode(self.recovery.hpke),
                 recovery_signing: hex::encode(self.recovery.signing),
+                policy: self.policy.map(|_| POLICY),
             },
             members: self
                 .members

@@ -123,6 +123,8 @@ pub struct FirstNode {
     pub operator: String,
     /// What was the same on every coordinator of the fleet before it was lost.
     pub settings: Settings,
+    /// Text of the policy file that counts from the beginning.
+    pub policy: Option<String>,
 }
 
 /// Writes the directory of a fleet's first coordinator, with its first operator's in it: whole or
@@ -172,6 +174,7 @@ pub fn found(seed: &FleetSeed, node: &FirstNode, directory: &Path, env: &Env) ->
         authority_key: &intermediate.key().to_pem(),
         sealed: Some(&seed.sealed),
         admin: Some(&admin.chain),
+        policy: node.policy.as_deref(),
         settings: &node.settings,
     }
     .write(staging.path())?;

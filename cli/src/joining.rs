@@ -93,6 +93,7 @@ pub async fn join(
         authority_key: &answer.authority_key_pem,
         sealed: None,
         admin: None,
+        policy: None,
         settings: &settings,
     }
     .write(staging.path())?;

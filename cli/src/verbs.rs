@@ -18,6 +18,7 @@ pub mod node;
 pub mod opening;
 pub mod operator;
 pub mod pending;
+pub mod policy;
 pub mod restore;
 pub mod snapshot;
 pub mod source;

@@ -5,6 +5,7 @@ mod audit;
 mod cluster;
 mod fleet;
 mod point;
+pub(crate) mod policy;
 pub(crate) mod restore;
 
 pub use audit::{ActorView, EntryView, PlaceView, SubjectView, entry_rows};

@@ -60,6 +60,8 @@ pub struct Config {
     pub certificates: CertificatesConfig,
     /// What it tells people of while it leads.
     pub findings: FindingsConfig,
+    /// How it removes points while it leads.
+    pub retention: RetentionConfig,
     /// What holds it back to an older program.
     pub upgrade: UpgradeConfig,
     /// The sections that are the same on every coordinator, as they were written.
@@ -92,6 +94,8 @@ pub struct FleetConfig {
     pub recovery_hpke: [u8; 32],
     /// Public half of the recovery key for signatures.
     pub recovery_signing: [u8; 32],
+    /// The policy file that it was founded with; read only before its first point.
+    pub policy: Option<PathBuf>,
 }
 
 /// Another coordinator.
@@ -189,6 +193,21 @@ impl Default for ScrubConfig {
     }
 }
 
+/// How a coordinator removes points while it leads.
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct RetentionConfig {
+    /// A point goes no sooner than this after the next one came, in seconds: time for an agent that sees a loss
+    /// to hold the point before it.
+    pub grace_seconds: u64,
+}
+
+impl Default for RetentionConfig {
+    fn default() -> Self {
+        Self { grace_seconds: 60 }
+    }
+}
+
 /// What a coordinator tells people of while it leads.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -275,6 +294,8 @@ struct File {
     #[serde(default)]
     findings: FindingsConfig,
     #[serde(default)]
+    retention: RetentionConfig,
+    #[serde(default)]
     upgrade: UpgradeConfig,
 }
 
@@ -285,6 +306,7 @@ struct FleetFile {
     name: String,
     recovery_hpke: String,
     recovery_signing: String,
+    policy: Option<PathBuf>,
 }
 
 #[derive(Deserialize)]
@@ -420,6 +442,7 @@ impl Config {
                 name: file.fleet.name,
                 recovery_hpke,
                 recovery_signing,
+                policy: file.fleet.policy.map(|policy| directory.join(policy)),
             },
             members: file
                 .members
@@ -435,6 +458,7 @@ impl Config {
             never_snapshots,
             certificates: file.certificates,
             findings: file.findings,
+            retention: file.retention,
             upgrade: file.upgrade,
             sections,
             directory: directory.to_owned(),

@@ -24,6 +24,7 @@ mod room;
 mod scrub;
 mod sign;
 mod sweep;
+mod unneeded;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -104,6 +105,11 @@ struct Inner {
     room: ReservedDisk,
     /// When it was last looked at how fast the disk fills, in elapsed milliseconds; 0: never.
     looked_ahead: AtomicU64,
+    /// What was seen then.
+    outlook: Mutex<Option<room::Outlook>>,
+    /// How far the log was when this process first knew all of it. Claims of uploads that began before may
+    /// have been lost with the ledger.
+    started: std::sync::OnceLock<LogIndex>,
     raft: RaftNode,
     peers: Peers,
     /// Serialises acknowledgement and deletion. Work on a blocking thread takes the guard with
@@ -191,6 +197,8 @@ impl Keeper {
                 snapshots,
                 room,
                 looked_ahead: AtomicU64::new(0),
+                outlook: Mutex::default(),
+                started: std::sync::OnceLock::new(),
                 raft,
                 peers,
                 gate: Arc::default(),

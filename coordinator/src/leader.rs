@@ -20,6 +20,7 @@ use crate::membership;
 use crate::overview::Overview;
 use crate::raft::RaftNode;
 use crate::redundancy;
+use crate::retention;
 use crate::service::core_request;
 use crate::silent::SilenceWatch;
 use crate::telemetry;
@@ -64,6 +65,7 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
         let state = raft.local().state;
         let waited_for = state.fleet().is_none()
             || authority.is_some_and(|authority| authority.is_owed(&state))
+            || retention::is_first_owed(config, &state)
             || membership::is_owed(raft, &state);
         tokio::time::sleep(if waited_for { ROUND / 20 } else { ROUND }).await;
     }
@@ -97,6 +99,8 @@ async fn round(
         }
         return Ok(());
     }
+    // A file that cannot be read holds up nothing else.
+    let first_policies = retention::bring_first(config, raft).await;
     membership::drive(config.node_id, raft).await?;
     let now = raft.log_time_now().await;
     if let Some(authority) = authority {
@@ -141,5 +145,5 @@ async fn round(
     for command in silence.owed(config.findings, &state, now) {
         raft.propose_here(core_request(None, command)).await?;
     }
-    Ok(())
+    first_policies
 }

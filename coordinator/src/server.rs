@@ -19,6 +19,7 @@ use proto::v1::fleet_server::FleetServer;
 use proto::v1::join_server::JoinServer;
 use proto::v1::keys_server::KeysServer;
 use proto::v1::peer_server::PeerServer;
+use proto::v1::policies_server::PoliciesServer;
 use proto::v1::restore_server::RestoreServer;
 use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
@@ -47,8 +48,8 @@ use crate::revocation::Revocable;
 use crate::roll_call::{self, RollCall};
 use crate::service::{
     ActsService, Admission, AuditService, BackupService, CatalogService, EnrolmentService,
-    FleetService, JOIN_BYTES_MAX, JoinService, KeysService, Parts, PeerService, RestoreService,
-    Shared,
+    FleetService, JOIN_BYTES_MAX, JoinService, KeysService, Parts, PeerService, PoliciesService,
+    RestoreService, Shared,
 };
 use crate::{
     bucket_access, certificates, connections, leader, opening, scheduled, succession, telemetry,
@@ -226,6 +227,7 @@ async fn serve(
         () = keep_home(&keeper) => Ok("moving bundles ended"),
         () = bucket_access::follow(&env, followed) => Ok("following credentials ended"),
         () = keep_erased(&keeper) => Ok("erasing keys ended"),
+        () = crate::retention::prune(&env, &config, &raft) => Ok("retention ended"),
         () = scheduled::run(&shared) => Ok("scheduled snapshots ended"),
         () = audit::keep(&env, &raft, &peers, &book) => Ok("keeping the audit log ended"),
         () = audit::report(&env, &raft, &shared.refusals) => Ok("recording refusals ended"),
@@ -333,6 +335,10 @@ async fn router(shared: &Shared) -> Result<Router, ApiError> {
         .add_service(certified(
             shared,
             ActsServer::new(ActsService(shared.clone())).max_decoding_message_size(limit),
+        ))
+        .add_service(certified(
+            shared,
+            PoliciesServer::new(PoliciesService(shared.clone())).max_decoding_message_size(limit),
         ))
         .add_service(certified(
             shared,

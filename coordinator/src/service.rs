@@ -17,6 +17,7 @@ mod join;
 mod keys;
 mod members;
 mod peer;
+mod policies;
 mod readmission;
 mod restore;
 mod snapshot;
@@ -62,6 +63,7 @@ pub(crate) use fleet::{FleetService, core_request};
 pub(crate) use join::{JoinService, MESSAGE_BYTES_MAX as JOIN_BYTES_MAX};
 pub(crate) use keys::KeysService;
 pub(crate) use peer::PeerService;
+pub(crate) use policies::PoliciesService;
 pub(crate) use restore::RestoreService;
 
 /// The stream type of all server-streaming methods.
@@ -289,6 +291,7 @@ impl Shared {
         let (bundle_count, bundle_bytes, disk_free_bytes) = self.keeper.usage().await?;
         Ok(v1::GetNodeStatusResponse {
             disk_free_bytes,
+            disk: self.keeper.outlook(),
             bundle_bytes,
             bundle_count,
             recoveries: self.raft.local().state.recovery_count(),
@@ -337,6 +340,7 @@ impl Shared {
                 last_log_index: status.last_log_index,
                 applied_index: status.applied_index,
                 disk_free_bytes: status.disk_free_bytes,
+                disk: status.disk,
                 bundle_bytes: status.bundle_bytes,
                 bundle_count: status.bundle_count,
                 version: status.version,

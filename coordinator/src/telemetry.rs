@@ -67,6 +67,7 @@ metric_names! {
     UPLOAD_SECONDS Histogram "strongroom_upload_seconds" "From the first byte of a bundle to its majority.";
     STORED Counter "strongroom_bundles_stored_total" "Bundles fsynced by this node, by way (upload, log, repair, bucket).";
     POINTS Counter "strongroom_points_committed_total" "Recovery points committed through this node.";
+    POINTS_REMOVED Counter "strongroom_points_removed_total" "Recovery points that this node as leader removed by the policies.";
     NEWEST_POINT Gauge "strongroom_newest_point_timestamp_seconds" "When a cluster's newest proved recovery point was committed, by cluster (its name in `cluster` and `member_cluster`), as this node has applied it; where there is none, when it was registered; NaN once it is deleted.";
     FINDINGS Gauge "strongroom_findings" "Findings that stand, by severity (info, warning, critical), as this node has applied them.";
     BUNDLES Gauge "strongroom_bundles" "Bundles this node holds.";
@@ -354,6 +355,15 @@ pub(crate) fn repair_failed(bundle: BundleId, error: &proto::ApiError) {
 
 pub(crate) fn abandoned_removed(bundle: BundleId) {
     tracing::info!(event = "abandoned_removed", %bundle, "removed what an ended upload left");
+}
+
+pub(crate) fn unneeded_removed(bundles: u64) {
+    tracing::info!(event = "unneeded_removed", bundles, "removed bundles that no point needs");
+}
+
+pub(crate) fn points_removed(cluster: ClusterId, points: u64) {
+    counter!(POINTS_REMOVED).increment(points);
+    tracing::info!(event = "points_removed", %cluster, points, "removed points by the policies");
 }
 
 pub(crate) fn snapshot_age(age_ms: Option<u64>) {

@@ -95,6 +95,14 @@ pub fn neuvector_file(bytes: &[u8]) {
     let _ = part.reduced(&part.pieces.iter().collect::<Vec<_>>(), &live);
 }
 
+/// A policy file. What is read is what the fleet takes.
+pub fn policy_file(bytes: &[u8]) {
+    let Some(text) = proto_types::file_text(bytes) else { return };
+    if let Ok(file) = coordinator::policy_file::PolicyFile::parse("fleet.yaml", &text) {
+        assert!(file.policies.are_valid());
+    }
+}
+
 /// A call to a coordinator that runs.
 pub fn grpc_message(bytes: &[u8]) {
     grpc::call(bytes);
@@ -160,6 +168,7 @@ mod tests {
         give(super::export_file, &files("agent/tests/fixtures"));
         give(super::archive_file, &files("agent/archive/tests/fixtures/consul"));
         give(super::neuvector_file, &files("agent/neuvector/tests/fixtures"));
+        give(super::policy_file, &[include_bytes!("../../deploy/fleet.yaml").to_vec()]);
         give(super::unseal_keys, &[format!("Unseal Key 1: {}\n", "ab".repeat(33)).into_bytes()]);
         let lines = files("coordinator/core/tests/fixtures/v1");
         let lines = lines.iter().flat_map(|file| file.split(|byte| *byte == b'\n'));

@@ -74,7 +74,7 @@ fn files_on_disks(fleet: &Fleet) -> usize {
 const MARKER: &str = "bundles/strongroom.json";
 
 /// Objects that are bundles.
-fn objects(s3: &S3) -> Vec<String> {
+pub(crate) fn objects(s3: &S3) -> Vec<String> {
     lasting(s3).into_iter().filter(|name| name != MARKER).collect()
 }
 

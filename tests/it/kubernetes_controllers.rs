@@ -296,6 +296,12 @@ async fn kubernetes_a_restore_by_itself_that_fails_is_told_and_tried_again() {
     let agent =
         Agent::enrol_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD)).await;
     lose_everything(&server, &agent).await;
+    // Or a policy would take it away in favour of the points that follow.
+    until_in(DEADLINE, "the point that has it all is held", async || {
+        let holds = agent.cli.json(&["backup", "holds"]).await.to_string();
+        holds.contains(&format!("\"{}@", agent.cluster)).then_some(())
+    })
+    .await;
     let refused = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": "admission webhook \"w\" denied the request: not now", "reason": "Forbidden",
         "code": 403});

@@ -523,6 +523,15 @@ async fn operations_a_disk_that_fills_is_told_days_ahead_and_a_larger_one_takes_
     let [(kind, message)] = &told(&fleet).await[..] else { panic!("one finding") };
     assert_eq!(kind, "disk-filling");
     assert!(message.contains("the disk of node 1 is full in about 3 days"), "{message}");
+    let status =
+        Cli::finish(fleet.admin_cli().command_for_people(&["status"])).await.success().stdout;
+    assert!(status.contains("the disk of node 1 is full in about "), "{status}");
+    // The policy that it names can be applied as it is printed.
+    let remedy = fleet.status(2).await.findings.remove(0).remedy;
+    let policy = remedy.split('`').find(|part| part.starts_with("{version")).expect("a policy");
+    let file = fleet.scratch("files").join("fleet.yaml");
+    std::fs::write(&file, policy).expect("written");
+    assert_eq!(fleet.admin_cli().json(&["policy", "diff", text(&file)]).await["keeps_less"], true);
 
     page.run_on(fleet.node(1), &[]).await;
     let larger = fleet.scratch("larger");

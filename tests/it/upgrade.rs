@@ -17,7 +17,7 @@ use tests::client::{Party, assert_refused};
 use tests::fleet::NODES;
 use tests::sealed::Content;
 use tests::wait::until_so;
-use tests::{Answer, Cli, Fleet, RawCluster, Settings, released};
+use tests::{Answer, Cli, Fleet, RawCluster, Settings, released, until};
 use tokio::task::JoinHandle;
 
 use crate::inside::Running;
@@ -174,7 +174,7 @@ async fn rise_from_the_first_level(old: &Path) {
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
     let version = format!("version {newest}");
-    let parts = [version.as_str(), "knows up to 1", "start the newer strongroom"];
+    let parts = [version.as_str(), "knows up to", "start the newer strongroom"];
     done.assert_refused("an older program", Code::UnsupportedVersion, &parts);
     fleet.node(2).edit_config(HELD_BACK, "");
     fleet.node_mut(2).run_by(&strongroom());
@@ -223,6 +223,11 @@ async fn rise_to_the_next_level(old: &Path) {
     NODES.into_iter().for_each(|id| fleet.node_mut(id).run_by(old));
     fleet.start_all();
     fleet.ready().await;
+    let released = until("the fleet rises to what the released program knows", async || {
+        let status = fleet.status(1).await;
+        status.nodes.iter().all(|node| node.level_max == status.level).then_some(status.level)
+    })
+    .await;
     let writing = Writing::begin(&fleet, 3);
     let mut running = Vec::new();
     for node in NODES {
@@ -239,7 +244,10 @@ async fn rise_to_the_next_level(old: &Path) {
         })
         .await;
         if node != 3 {
-            assert!(home(&fleet, node).contains(&format!("version {newest}\n")), "not before all");
+            assert!(
+                home(&fleet, node).contains(&format!("version {released}\n")),
+                "not before all"
+            );
         }
     }
     for node in NODES {
@@ -250,8 +258,8 @@ async fn rise_to_the_next_level(old: &Path) {
 
     // The next program goes on at its level; the released one and this one do not touch it.
     running.remove(0).stop().await;
-    let (version, known) = (format!("version {next}"), format!("knows up to {newest}"));
-    for program in [old, &strongroom()] {
+    for (program, knows) in [(old, released), (&strongroom(), newest)] {
+        let (version, known) = (format!("version {next}"), format!("knows up to {knows}"));
         fleet.node_mut(1).run_by(program);
         let mut command = fleet.node(1).command();
         command.args(["--output", "json"]);

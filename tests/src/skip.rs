@@ -33,7 +33,7 @@ fn servers() -> Result<(), String> {
 }
 
 /// What some tests need beyond a Linux machine, each there or in words why not.
-pub fn conditions() -> [Result<(), String>; 10] {
+pub fn conditions() -> [Result<(), String>; 11] {
     let here = tempfile::tempdir().expect("a directory can be made");
     [
         kube_prometheus().map(drop).ok_or_else(|| {
@@ -52,7 +52,8 @@ pub fn conditions() -> [Result<(), String>; 10] {
         }),
         faketime()
             .map(drop)
-            .map_err(|why| format!("erasure_waits_*, kubernetes_points_too_old_*: {why}")),
+            .map_err(|why| format!("erasure_waits_*, compatibility_a_released_fleet_keeps_*, kubernetes_points_too_old_*: {why}")),
+        restic().map_err(|why| format!("retention_keeps_what_real_restic_keeps: {why}")),
         systemd_analyze().map_err(|why| format!("units_are_accepted_*: {why}")),
         crate::prometheus::available().map_err(|why| format!("alerts_*: {why}")),
         data("vault")
@@ -68,6 +69,15 @@ pub fn conditions() -> [Result<(), String>; 10] {
             )
         }),
     ]
+}
+
+/// Whether restic is here, which judges the rules of retention.
+///
+/// # Errors
+/// In words why it is not.
+pub fn restic() -> Result<(), String> {
+    let ran = std::process::Command::new("restic").arg("version").output();
+    ran.map(drop).map_err(|_| "install the package restic".to_owned())
 }
 
 /// The library that shows a program another time of day.

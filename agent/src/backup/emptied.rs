@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use bundle::Manifest;
 use proto::ApiError;
 use proto::v1;
-use proto::v1::acts_client::ActsClient;
 use proto::v1::backup_client::BackupClient;
 use proto_types::{BundleId, Code, FindingKind, LogTime, Sequence, count};
 use serde::{Deserialize, Serialize};
@@ -20,7 +19,7 @@ use super::engine::Engine;
 use super::previous::Previous;
 use crate::finding_kinds::source;
 use crate::sources::SourceConfig;
-use crate::{findings, home};
+use crate::{findings, home, point_store};
 use census::{Census, Kinds, Part};
 use losses::Held;
 
@@ -471,7 +470,9 @@ impl Engine {
             self.emptied.notes.losses.iter().filter(is_due).map(|loss| loss.point).collect();
         for point in due {
             let until = LogTime::from_millis(now).plus_millis(HOLD_MILLIS);
-            match self.hold(point, until).await {
+            match point_store::hold(&self.client, &self.config.cluster, Sequence::new(point), until)
+                .await
+            {
                 Ok(()) => {}
                 // The fleet was put back to before it: there is nothing to hold.
                 Err(error) if error.code() == Code::PointNotFound => {}
@@ -499,22 +500,6 @@ impl Engine {
             })
             .await?;
         Ok(response.answered.then_some(response.standing))
-    }
-
-    async fn hold(&self, point: u64, until: LogTime) -> Result<(), ApiError> {
-        let request = v1::HoldPointRequest {
-            write_id: Some(self.client.next_write_id()),
-            cluster_name: self.config.cluster.clone(),
-            sequence: point,
-            until_ms: until.as_millis(),
-        };
-        self.client
-            .call("holding the last full point", |channel| {
-                let request = request.clone();
-                async move { ActsClient::new(channel).hold_point(request).await }
-            })
-            .await?;
-        Ok(())
     }
 }
 

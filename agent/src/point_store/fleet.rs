@@ -112,6 +112,26 @@ async fn get_point(
         .await
 }
 
+/// Has the fleet keep a point until then.
+pub(crate) async fn hold(
+    client: &FleetClient,
+    cluster: &str,
+    point: proto_types::Sequence,
+    until: LogTime,
+) -> Result<(), ApiError> {
+    let request = v1::HoldPointRequest {
+        write_id: Some(client.next_write_id()),
+        cluster_name: cluster.to_owned(),
+        sequence: point.get(),
+        until_ms: until.as_millis(),
+    };
+    let held = client.call("holding the point", |channel| {
+        let request = request.clone();
+        async move { ActsClient::new(channel).hold_point(request).await }
+    });
+    held.await.map(drop)
+}
+
 impl PointStore for FleetPointStore {
     fn point(&self) -> &PointInfo {
         &self.info
@@ -151,19 +171,7 @@ impl PointStore for FleetPointStore {
 
     fn hold(&self, until: LogTime) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
-            let request = v1::HoldPointRequest {
-                write_id: Some(self.client.next_write_id()),
-                cluster_name: self.info.cluster_name.clone(),
-                sequence: self.info.sequence.get(),
-                until_ms: until.as_millis(),
-            };
-            self.client
-                .call("holding the point", |channel| {
-                    let request = request.clone();
-                    async move { ActsClient::new(channel).hold_point(request).await }
-                })
-                .await?;
-            Ok(())
+            Ok(hold(&self.client, &self.info.cluster_name, self.info.sequence, until).await?)
         })
     }
 

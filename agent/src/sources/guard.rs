@@ -48,6 +48,9 @@ pub(crate) trait Guard: Send + Sync {
     /// Whether nobody can say now if a finding of this kind is over.
     fn is_unsure(&self, now: u64, kind: &str) -> bool;
 
+    /// Points that it may have to go back to, with for how many milliseconds each is to be held.
+    fn wanted(&self) -> Vec<(Sequence, u64)>;
+
     /// What is to be remembered while the agent does not run.
     fn notes(&self) -> Value;
 

@@ -28,10 +28,10 @@ pub(super) fn name(number: usize) -> String {
 
 /// Makes clusters known, each with keys, certificate and config; asks the coordinators in another
 /// order each, so that they share the work.
-pub(super) async fn enrol(fleet: &Fleet, count: usize) -> Result<()> {
-    say(&format!("enrolling {count} clusters"));
+pub(super) async fn enrol(fleet: &Fleet, numbers: std::ops::Range<usize>) -> Result<()> {
+    say(&format!("enrolling {} clusters", numbers.len()));
     let operator = fleet.client(fleet.addresses())?;
-    for number in 0..count {
+    for number in numbers {
         let name = name(number);
         let directory = fleet.agent_directory(&name);
         let source = directory.join("source");

@@ -34,20 +34,33 @@ const INDEXES_AHEAD: u64 = 100_000;
 
 /// Makes it so many points, evenly in all clusters. Stops the fleet and starts it again.
 pub(super) fn grow(fleet: &mut Fleet, points: usize, directory: &Path) -> Result<()> {
+    let Inspection { summary, mut state } = stopped(fleet, directory)?;
+    let mut index = summary.meta.index + INDEXES_AHEAD;
+    let segments = state_points(fleet, &mut state, points, &mut index)?;
+    plant(fleet, &state, &segments, &summary.meta, index)
+}
+
+/// Stops the fleet, and gives what its state was.
+pub(super) fn stopped(fleet: &mut Fleet, directory: &Path) -> Result<Inspection> {
     let file = directory.join("grown.snapshot");
     saving::save_to(fleet, &file)?;
     let found = snapshot_file::inspect(BufReader::new(File::open(&file)?))?;
     std::fs::remove_file(&file)?;
-    let Inspection { summary, mut state } = found;
-    for at in 0..NODES {
-        fleet.stop_node(at)?;
-    }
-    let mut index = summary.meta.index + INDEXES_AHEAD;
-    let segments = state_points(fleet, &mut state, points, &mut index)?;
+    (0..NODES).try_for_each(|at| fleet.stop_node(at))?;
+    Ok(found)
+}
+
+/// Starts the fleet with this state, as of an index beyond its log.
+pub(super) fn plant(
+    fleet: &mut Fleet,
+    state: &State,
+    segments: &[Arc<Segment>],
+    before: &snapshot_file::Meta,
+    index: u64,
+) -> Result<()> {
     let mut encoded = Vec::new();
-    codec::write_state(&state, &mut encoded)?;
-    drop(state);
-    let last = log_id(summary.meta.term, summary.meta.leader, index);
+    codec::write_state(state, &mut encoded)?;
+    let last = log_id(before.term, before.leader, index);
     for at in 0..NODES {
         let home = DataDir::open_any(Arc::new(RealDisk), &fleet.data_dir(at))?;
         let log = RaftLogStore::open(&home, LogOptions::default(), Driver::threads())?;
@@ -64,7 +77,7 @@ pub(super) fn grow(fleet: &mut Fleet, points: usize, directory: &Path) -> Result
         }
         snapshots.publish(&writer.finish(None)?)?;
         let audit = AuditFiles::new(home);
-        for segment in &segments {
+        for segment in segments {
             audit.put(segment.number(), &segment.encode())?;
         }
     }

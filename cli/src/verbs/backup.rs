@@ -135,7 +135,7 @@ struct Listed {
 }
 
 /// Recovery points, newest first; of all clusters where none is named.
-async fn points(
+pub(crate) async fn points(
     client: &FleetClient,
     cluster: &str,
     stale: bool,

@@ -4,6 +4,7 @@ mod enrol;
 mod enrol_file;
 pub(super) mod erased;
 mod keys;
+mod label;
 
 use std::collections::BTreeMap;
 
@@ -46,6 +47,8 @@ pub enum Verb {
     Erased(erased::ErasedArgs),
     /// List the clusters
     List(ListArgs),
+    /// Set and remove labels, which decide what is kept; what keeps less waits (role admin)
+    Label(label::LabelArgs),
     /// Have a cluster's agent take a new KEK with its next backup; no data moves (role admin)
     RotateKek(keys::RotateArgs),
     /// Have a cluster's agent seal new data under a new key; no data moves (role admin)
@@ -114,6 +117,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
         Verb::Delete(arguments) => erased::delete(&arguments.name, context).await,
         Verb::Erased(arguments) => erased::run(&arguments, context).await,
         Verb::List(arguments) => list(&arguments, context).await,
+        Verb::Label(arguments) => label::run(arguments, context).await,
         Verb::RotateKek(arguments) => keys::rotate(&arguments, true, context).await,
         Verb::RotateDek(arguments) => keys::rotate(&arguments, false, context).await,
         Verb::ApproveLineage(arguments) => keys::approve(&arguments, context).await,

@@ -6,12 +6,15 @@ use clap::{Args, Subcommand};
 use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto::v1::acts_client::ActsClient;
+use proto::v1::judge_points_request::Change;
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::Rows;
 use crate::verbs::cluster::erased::{CopyView, copy_rows};
+use crate::verbs::policy::{Detail, judge};
+use crate::views::policy::VerdictsView;
 use crate::{operator, views, when};
 
 /// Verbs about acts that wait.
@@ -19,6 +22,8 @@ use crate::{operator, views, when};
 pub enum Verb {
     /// List them
     List(ListArgs),
+    /// Show one of policies or labels, with the points that would go
+    Show(ShowArgs),
     /// Approve one that another admin asked for (role admin)
     Approve(DecideArgs),
     /// Cancel one (role admin)
@@ -33,6 +38,15 @@ pub struct ListArgs {
     /// Take the answer of any single coordinator, not confirmed by a majority
     #[arg(long)]
     pub stale: bool,
+}
+
+/// Arguments of `pending show`.
+#[derive(Debug, Args)]
+pub struct ShowArgs {
+    /// Its number
+    pub act: u64,
+    #[command(flatten)]
+    detail: Detail,
 }
 
 /// Arguments of `pending approve` and `pending cancel`.
@@ -56,6 +70,7 @@ pub struct DelayArgs {
 pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
     match verb {
         Verb::List(arguments) => list(&arguments, context).await,
+        Verb::Show(arguments) => show(&arguments, context).await,
         Verb::Approve(arguments) => decide(&arguments, true, context).await,
         Verb::Cancel(arguments) => decide(&arguments, false, context).await,
         Verb::Delay(arguments) => delay(&arguments, context).await,
@@ -172,8 +187,23 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
         let floor = if view.floor { ", never less than 24 h" } else { "" };
         let frozen = if view.frozen { "; time is frozen: nothing is done" } else { "" };
         let listed = if rows.is_empty() { "nothing waits\n".to_owned() } else { rows.render() };
-        format!("{listed}an approved act waits {hours} h{floor}{frozen}\n")
+        let more = view.acts.iter().filter(|act| keeps_less(&act.what)).map(|act| {
+            format!("`strongroom pending show {}` names the points that would go\n", act.act)
+        });
+        let more: String = more.collect();
+        format!("{listed}{more}an approved act waits {hours} h{floor}{frozen}\n")
     })
+}
+
+/// Whether an act of this kind is one by which clusters keep fewer points.
+fn keeps_less(what: &str) -> bool {
+    matches!(what, "apply-policy" | "label-cluster")
+}
+
+async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> {
+    let (_, client) = operator::connect(context)?;
+    let view = judge(&client, Some(Change::Act(arguments.act)), &arguments.detail, false).await?;
+    context.screen.show(&view, |view| view.describe(context.now.time_zone()))
 }
 
 #[derive(Serialize)]
@@ -181,10 +211,19 @@ struct DecidedView {
     act: u64,
     approved: bool,
     due: Option<String>,
+    /// Of one that keeps less.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    diff: Option<VerdictsView>,
 }
 
 async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
+    let acts = if approve { waiting(&client, false).await?.acts } else { Vec::new() };
+    let change = Some(Change::Act(arguments.act));
+    let diff = match acts.iter().any(|act| act.act == arguments.act && keeps_less(&act.what)) {
+        true => Some(judge(&client, change, &Detail::default(), false).await?),
+        false => None,
+    };
     let request = v1::DecideActRequest {
         write_id: Some(client.next_write_id()),
         act: arguments.act,
@@ -197,11 +236,14 @@ async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Res
         })
         .await?;
     let due = (answer.due_ms > 0).then(|| views::time(answer.due_ms));
-    let view = DecidedView { act: arguments.act, approved: approve, due };
+    let view = DecidedView { act: arguments.act, approved: approve, due, diff };
+    let diff = view.diff.as_ref().map(|diff| diff.describe(context.now.time_zone()) + "\n");
     context.screen.show(&view, |view| match &view.due {
         Some(due) => format!(
-            "approved     act {}, done on {due}\nUntil then `strongroom pending cancel {}`.\n",
-            view.act, view.act
+            "{}approved     act {}, done on {due}\nUntil then `strongroom pending cancel {}`.\n",
+            diff.unwrap_or_default(),
+            view.act,
+            view.act
         ),
         None => format!("cancelled    act {}\n", view.act),
     })

@@ -135,6 +135,12 @@ pub struct NodeView {
     pub log_sync_median_micros: u64,
     /// 99th percentile of them in the last minute.
     pub log_sync_p99_micros: u64,
+    /// Files that can still be made on its disk, where that is counted.
+    pub disk_free_inodes: Option<u64>,
+    /// In how many milliseconds its disk is full, where that is in sight.
+    pub disk_bytes_end_in_ms: Option<u64>,
+    /// The same of its inodes.
+    pub disk_inodes_end_in_ms: Option<u64>,
 }
 
 /// A change of voters under way.
@@ -290,7 +296,22 @@ fn node_view(node: &v1::NodeStatus, end: u64) -> NodeView {
         clock_offset_ms: node.clock_offset_ms,
         log_sync_median_micros: node.log_sync_median_micros,
         log_sync_p99_micros: node.log_sync_p99_micros,
+        disk_free_inodes: node.disk.and_then(|disk| disk.free_inodes),
+        disk_bytes_end_in_ms: node.disk.and_then(|disk| disk.bytes_end_in_ms),
+        disk_inodes_end_in_ms: node.disk.and_then(|disk| disk.inodes_end_in_ms),
     }
+}
+
+/// When a node's disk has no bytes or no inodes left, where that is in sight.
+fn disk_line(node: &NodeView) -> Option<String> {
+    let bytes = node.disk_bytes_end_in_ms.map(|ms| (ms, "is full"));
+    let inodes = node.disk_inodes_end_in_ms.map(|ms| (ms, "has no inodes left"));
+    let (ms, what) = bytes.into_iter().chain(inodes).min()?;
+    let time = match ms / 86_400_000 {
+        0 => "within a day".to_owned(),
+        days => format!("in about {}", count(days, "day")),
+    };
+    Some(format!("the disk of node {} {what} {time}, if it goes on like this\n", node.node_id))
 }
 
 /// A duration of microseconds; none is a dash.
@@ -421,6 +442,7 @@ impl StatusView {
             ]);
         }
         let mut text = rows.render() + &self.absent_line();
+        text.extend(self.nodes.iter().filter_map(disk_line));
         if let Some(change) = &self.change {
             text.push_str(&change.describe());
         }

@@ -9,8 +9,8 @@ use crate::refusal::Refusal;
 use crate::state::State;
 use crate::{
     audit, authority, bucket, clusters, commit, delayed, enrolment, findings, fleet, holders,
-    holds, joining, keys, leases, levels, members, moves, recover, restore, sessions, snapshots,
-    time, uploads,
+    holds, joining, keys, leases, levels, members, moves, recover, restore, retention, sessions,
+    snapshots, time, uploads,
 };
 
 /// What a handler knows besides state and command.
@@ -115,5 +115,12 @@ fn execute(
         Command::HoldPoint(command) => {
             holds::hold(state, context, request.sender.as_ref(), *command)
         }
+        Command::SetPolicies(command) => {
+            retention::set_policies(state, context, request.sender.as_ref(), command)
+        }
+        Command::SetLabels(command) => {
+            retention::set_labels(state, context, request.sender.as_ref(), command)
+        }
+        Command::RemovePoints(command) => retention::remove(state, context, command),
     }
 }

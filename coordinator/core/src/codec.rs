@@ -12,6 +12,7 @@ mod keys;
 mod outcome;
 mod refusal;
 mod request;
+mod retention;
 mod state;
 mod succession;
 mod wire;

@@ -18,6 +18,7 @@ use crate::enrolment::{
 };
 use crate::holds::HoldPoint;
 use crate::keys::KeysCommand;
+use crate::retention::{RETENTION_LEVEL, RemovePoints, SetLabels, SetPolicies};
 use crate::rows::{
     BundleHome, FindingKey, Instance, Jump, Proof, ProofState, ReadPurpose, RecoveryPublicKey,
     SnapshotRow,
@@ -153,6 +154,12 @@ pub enum Command {
     SetActDelay(SetActDelay),
     /// Holds a recovery point: nobody can delete it before a date.
     HoldPoint(HoldPoint),
+    /// Replaces the fleet's policies; where a cluster would keep less, that is an act that waits.
+    SetPolicies(SetPolicies),
+    /// Changes a cluster's labels; where it would keep less, that is an act that waits.
+    SetLabels(Box<SetLabels>),
+    /// Removes points that have no reason to stay. Proposed by the leader.
+    RemovePoints(RemovePoints),
 }
 
 impl Command {
@@ -208,6 +215,9 @@ impl Command {
             Self::PerformAct(_) => "perform_act",
             Self::SetActDelay(_) => "set_act_delay",
             Self::HoldPoint(_) => "hold_point",
+            Self::SetPolicies(_) => "set_policies",
+            Self::SetLabels(_) => "set_labels",
+            Self::RemovePoints(_) => "remove_points",
         }
     }
 
@@ -226,6 +236,7 @@ impl Command {
             Self::CommitPoint(commit) if commit.carries() => Level::new(2),
             Self::Keys(command) if command.is_of_level_3() => Level::new(3),
             Self::HoldPoint(_) => Level::new(3),
+            Self::SetPolicies(_) | Self::SetLabels(_) | Self::RemovePoints(_) => RETENTION_LEVEL,
             Self::InitFleet(_)
             | Self::RegisterCluster(_)
             | Self::AcquireEpoch(_)

@@ -85,8 +85,11 @@ fn repeated(state: &State, cluster: &Cluster, command: &CommitPoint) -> Option<O
         return None;
     }
     let row = state.point(&cluster.id, command.sequence)?;
-    let parent_manifest =
-        state.point(&cluster.id, row.parent).map_or(BundleId::ZERO, |parent| parent.manifest);
+    // Not from the parent's row, which may be gone.
+    let parent_manifest = match row.statement {
+        Some(_) => row.manifest,
+        None => state.bundle(&row.manifest)?.facts.predecessor.unwrap_or(BundleId::ZERO),
+    };
     let same_content = match &command.content {
         Content::Changed(content) => {
             // Not the added ones: the manifest is theirs by its hash, and whoever takes a repeat may

@@ -36,6 +36,7 @@ mod recover;
 mod refusal;
 mod removal;
 mod restore;
+mod retention;
 mod rows;
 mod sessions;
 mod snapshots;
@@ -78,6 +79,10 @@ pub use outcome::{Applied, Event, LeaseEnd, Outcome};
 pub use query::{ClusterStatus, MissingBundle, UnderReplicated};
 pub use refusal::{
     Field, HeaderField, HeaderProblem, KeysProblem, Limit, Refusal, RestoreProblem, Role,
+};
+pub use retention::{
+    Candidate, InForce, Keep, Labels, Plan, Policies, Policy, RETENTION_LEVEL, Reason,
+    RemovePoints, Rule, Run, Selector, SetLabels, SetPolicies, Term, Verdicts, Zone, stay,
 };
 pub use rows::{
     Authority, BundleFacts, BundleHome, BundleRow, Change, Cluster, Finding, FindingKey, Fleet,

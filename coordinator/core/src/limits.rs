@@ -129,3 +129,16 @@ pub const HOLD_MS_MAX: u64 = 10 * 366 * 24 * 60 * 60 * 1000;
 pub const HOLDS_PER_CLUSTER_MAX: usize = 1024;
 /// Deleted clusters whose keys are accounted for.
 pub const ERASURES_MAX: usize = 4096;
+
+/// Policies of a fleet. With their selectors and a zone they are one log entry, of at most 15 KiB.
+pub const POLICIES_MAX: usize = 48;
+/// Bytes of the name of a policy, of its file, and of its zone.
+pub const POLICY_TEXT_BYTES_MAX: usize = 63;
+/// Bytes of the selectors of all policies, by `Selector::bytes`.
+pub const SELECTOR_BYTES_MAX: usize = 4096;
+/// Offsets of a zone: two a year for eighty years, and some that have four.
+pub const ZONE_CHANGES_MAX: usize = 400;
+/// Runs of points that one removal names.
+pub const REMOVED_RUNS_MAX: usize = 128;
+/// Points that one entry removes: commits wait meanwhile.
+pub const REMOVED_POINTS_MAX: usize = 4096;

@@ -302,6 +302,18 @@ pub enum Outcome {
         /// Until then at least.
         until: LogTime,
     },
+    /// Policies or labels count, or wait.
+    RetentionSet {
+        /// The act that they wait as; `None`: they count.
+        act: Option<LogIndex>,
+        /// The act that waited before, and whose place they took.
+        withdrawn: Option<LogIndex>,
+    },
+    /// Points are gone.
+    PointsRemoved {
+        /// How many.
+        removed: u64,
+    },
 }
 
 impl Outcome {

@@ -648,6 +648,10 @@ words! {
         ActDelay = 52, "wait of such acts", "use what it is to 92 days, or ask for a shorter one, of a day at least where the fleet asked for that", InvalidArgument;
         /// When a hold ends.
         HoldUntil = 110, "end of the hold", "use a moment in the next ten years", InvalidArgument;
+        /// Policies of a fleet.
+        Policies = 120, "set of policies", "`strongroom policy check` says what is wrong with it", InvalidArgument;
+        /// An act that is asked for by a command of its own.
+        RetentionAct = 121, "act", "policies and labels are set, and become an act where they have to", InvalidArgument;
     }
     second rule: /** What a valid one looks like. */
 }
@@ -697,6 +701,8 @@ words! {
         Waiting = 50, "the number of agents that wait for approval", "approve or reject some first", LimitReached;
         /// Acts that wait.
         ActsWaiting = 51, "the number of acts that wait", "cancel some first", LimitReached;
+        /// Runs of points in a removal.
+        Removed = 120, "the number of runs of points in one removal", "send several commands", TooLarge;
         /// Points that are held.
         Holds = 110, "the number of points that are held of this cluster", "hold fewer of them", LimitReached;
     }

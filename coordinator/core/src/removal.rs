@@ -5,11 +5,11 @@ use proto_types::{BundleId, ClusterId, Sequence};
 
 use crate::apply::Context;
 use crate::enrolment::{self, PartyId};
-use crate::holds;
-use crate::leases;
 use crate::outcome::Event;
-use crate::rows::{ObjectRow, Scope};
+use crate::retention::RETENTION_LEVEL;
+use crate::rows::{BundleHome, ObjectRow, Scope};
 use crate::state::State;
+use crate::{delayed, holds, leases};
 
 pub(crate) fn delete_cluster(state: &mut State, context: &mut Context<'_>, cluster: &ClusterId) {
     leases::supersede_uploads(state, context, cluster);
@@ -26,11 +26,10 @@ pub(crate) fn delete_cluster(state: &mut State, context: &mut Context<'_>, clust
         .map(|(id, _)| *id)
         .collect();
     for bundle in bundles {
-        let row = state.bundles.remove(&bundle);
-        if let Some((generation, bytes)) = row.and_then(|row| Some((row.object?, row.facts.bytes)))
-        {
-            state.objects.insert((generation, bundle), ObjectRow { bytes, lease: None });
-        }
+        release(state, &bundle);
+    }
+    if let Some((act, _)) = state.labels_waiting(cluster) {
+        delayed::end(state, context, act);
     }
     let findings: Vec<_> = state
         .findings
@@ -46,4 +45,17 @@ pub(crate) fn delete_cluster(state: &mut State, context: &mut Context<'_>, clust
     state.succession.moved.remove(&PartyId::Agent(*cluster));
     enrolment::forget(state, &PartyId::Agent(*cluster));
     state.clusters.remove(cluster);
+}
+
+/// No point needs the bundle any more.
+pub(crate) fn release(state: &mut State, bundle: &BundleId) {
+    let Some(row) = state.bundles.remove(bundle) else { return };
+    // During a move the leader may have copied it and not said so yet.
+    let is_moving = !state.home.settled || state.home.to == BundleHome::Bucket;
+    let copies = Some(state.home.copies).filter(|copies| copies.get() != 0);
+    let copy = copies.filter(|_| is_moving && state.level >= RETENTION_LEVEL);
+    if let Some(generation) = row.object.or(copy) {
+        let object = ObjectRow { bytes: row.facts.bytes, lease: None };
+        state.objects.insert((generation, *bundle), object);
+    }
 }

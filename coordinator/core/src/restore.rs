@@ -266,6 +266,7 @@ fn adopt(
     // What waited then is asked for again, if it is still wanted; findings of it go with it.
     state.act_delay = snapshot.act_delay;
     state.holds = snapshot.holds;
+    state.retention = snapshot.retention;
     state.erasures = snapshot.erasures;
     // The coordinators of now are others, whose certificates are of the newest authority.
     state.succession = snapshot.succession;

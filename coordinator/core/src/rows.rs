@@ -181,7 +181,7 @@ pub struct PointRow {
     pub cluster: ClusterId,
     /// Its number in the cluster, from 1.
     pub sequence: Sequence,
-    /// The point before; 0 for the first.
+    /// The point before it when it was committed, which may be gone; 0 for the first.
     pub parent: Sequence,
     /// Its manifest: that of the parent where the point is a statement.
     pub manifest: BundleId,
@@ -191,7 +191,7 @@ pub struct PointRow {
     pub key_bundle: BundleId,
     /// The wraps of that key bundle: the one file that may be replaced, by wraps of the same bundle.
     pub wraps: BundleId,
-    /// Bundles that the parent did not need, sorted.
+    /// Bundles that the parent did not need, sorted. Like the next, it may name some that are gone.
     pub added: Vec<BundleId>,
     /// Bundles that only the parent needs, sorted.
     pub dropped: Vec<BundleId>,

@@ -14,6 +14,7 @@ use crate::enrolment::{EnrolToken, PartyId, PartyRow, PendingEnrolment};
 use crate::erasure::Erasure;
 use crate::holds::Hold;
 use crate::keys::KeyBook;
+use crate::retention::Retention;
 use crate::rows::{
     Authority, BundleRow, Change, Cluster, Finding, FindingKey, Fleet, Freeze, Home, JoinToken,
     NodeRow, ObjectRow, PointRow, ReadLease, Recovery, Restore, Session, SnapshotRow, UploadLease,
@@ -71,6 +72,7 @@ pub struct State {
     pub(crate) succession: Succession,
     /// Agents that wait for approval, and those that were rejected.
     pub(crate) waiting: OrdMap<ClusterId, Arc<PendingEnrolment>>,
+    pub(crate) retention: Retention,
 }
 
 impl State {

@@ -7,8 +7,8 @@ use proto::ApiError;
 use proto_types::Code;
 
 /// Sections that are said once for the whole fleet.
-const SECTIONS: [&str; 7] =
-    ["raft", "limits", "scrub", "bucket", "snapshots", "certificates", "findings"];
+const SECTIONS: [&str; 8] =
+    ["raft", "limits", "scrub", "bucket", "snapshots", "certificates", "findings", "retention"];
 /// Keys in them that name files.
 const FILES: [&str; 2] = ["ca", "credentials"];
 /// Where a new coordinator has such files, beside its config.

@@ -231,6 +231,8 @@ impl Keeper {
 
     /// Tells people that a bundle could not be repaired, or that it could at last.
     pub(super) async fn report_damage(&self, bundle: BundleId, damaged: bool) {
+        // Nobody has a copy of one whose point has just gone.
+        let damaged = damaged && self.inner.raft.local().state.is_needed(&bundle);
         let (this, bundle) = (self.inner.this, bundle.short());
         let finding = Topic::new(&BUNDLE_DAMAGED, Scope::Node(this), &bundle);
         let due = damaged.then(|| {

@@ -6,14 +6,14 @@ mod pace;
 use std::sync::atomic::Ordering;
 
 use coordinator_core::finding_kinds::{DISK_FILLING, DISK_FULL};
-use coordinator_core::{RaiseFinding, Topic};
-use proto::ApiError;
-use proto_types::{BundleId, ByteCount, Code, LogTime};
+use coordinator_core::{Cluster, Finding, Plan, RaiseFinding, State, Topic};
+use proto::{ApiError, v1};
+use proto_types::{BundleId, ByteCount, Code, LogTime, count};
 use storage::bundles::{BundleError, Space};
 use storage::disk::{Disk, ReservedDisk};
 use storage::space::{SpaceSample, read_samples, write_samples};
 
-use super::{Inner, Keeper, store_error};
+use super::{Inner, Keeper, lock, store_error};
 use crate::telemetry;
 
 /// Part of the reserve that must be free beyond it before people hear that there is room again.
@@ -21,17 +21,22 @@ const CLEAR_PART: u64 = 10;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// Between two samples of how much is free, which are kept for a week.
+/// Between two samples of how much is free, which are kept for ten days.
 const SAMPLE_EVERY_MS: u64 = HOUR_MS;
-const SAMPLES_KEPT_MS: u64 = 7 * DAY_MS;
+const SAMPLES_KEPT_MS: u64 = 10 * DAY_MS;
+/// The pace of the last days counts where it is faster than that of all.
+const RECENT_MS: u64 = 5 * DAY_MS;
 /// Between two looks at whether a sample is due: the wall clock may be set.
 const LOOK_EVERY_MS: u64 = 60_000;
 /// People hear this long before the disk is full,
-const AHEAD_MS: u64 = 7 * DAY_MS;
+const AHEAD_MS: u64 = 28 * DAY_MS;
 /// and that it is not any more once it has so much time.
-const CLEAR_AHEAD_MS: u64 = 10 * DAY_MS;
+const CLEAR_AHEAD_MS: u64 = 35 * DAY_MS;
 /// Where hardly a file more can be made there is no room either; see `Disk::free_bytes`.
 const FILES_PART: u64 = 100;
+/// The default policy, in one line.
+const POLICY: &str = "{name: everywhere, clusters: {}, keep: {last: 10, within: 2d, hourly: 72, daily: 30, weekly: 12, \
+                      monthly: 12, yearly: 3}}";
 
 /// Why a coordinator ended, with a code of its own where its disk is full: whoever starts the service again is not to
 /// give up, since that ends by itself.
@@ -96,6 +101,15 @@ impl Keeper {
 }
 
 impl Keeper {
+    /// How long the disk lasts, by the last look at it.
+    pub(crate) fn outlook(&self) -> Option<v1::DiskOutlook> {
+        lock(&self.inner.outlook).map(|outlook| v1::DiskOutlook {
+            free_inodes: outlook.free_files,
+            bytes_end_in_ms: outlook.bytes_end_in_ms,
+            inodes_end_in_ms: outlook.files_end_in_ms,
+        })
+    }
+
     /// Takes the room that is kept for the log and the state, where there is enough, and tells people in time when the
     /// disk will be full.
     pub(super) async fn look_ahead(&self, space: Space) -> Result<(), ApiError> {
@@ -108,13 +122,17 @@ impl Keeper {
         let this = self.inner.this;
         let topic = Topic::of_node(&DISK_FILLING, this);
         let local = self.inner.raft.local();
-        let told = topic.standing(&local.state).map(|finding| finding.message.clone());
+        let told = topic.standing(&local.state);
         let horizon_ms = if told.is_some() { CLEAR_AHEAD_MS } else { AHEAD_MS };
-        let full = self.blocking("look-ahead", move |inner| Ok(inner.full_in(space, horizon_ms)));
-        let command = match (full.await?, told) {
+        let outlook = self.blocking("look-ahead", move |inner| Ok(inner.outlook(space))).await?;
+        *lock(&self.inner.outlook) = outlook;
+        let command = match (outlook.and_then(|outlook| outlook.scarce(horizon_ms)), told) {
             (Some((what, in_ms)), told) => {
-                let finding = filling(&topic, this.get(), what, in_ms);
-                if told.as_ref() == Some(&finding.message) {
+                let finding = filling(&topic, this.get(), what, in_ms, &local.state);
+                let is_told = |told: &Finding| {
+                    (&told.message, &told.remedy) == (&finding.message, &finding.remedy)
+                };
+                if told.is_some_and(is_told) {
                     return Ok(());
                 }
                 finding.into()
@@ -128,8 +146,8 @@ impl Keeper {
 }
 
 impl Inner {
-    /// What of the disk is used up first, and in how many milliseconds. That nothing can be told is no reason to end.
-    fn full_in(&self, space: Space, horizon_ms: u64) -> Option<(Scarce, u64)> {
+    /// How long the disk lasts. That nothing can be told is no reason to end.
+    fn outlook(&self, space: Space) -> Option<Outlook> {
         let (disk, dir) = (&self.room, self.room.dir());
         if let Err(error) = disk.hold(space.reserve_bytes) {
             tracing::warn!(%error, "could not take the room that is kept for a full disk");
@@ -143,10 +161,10 @@ impl Inner {
                 samples.push(SpaceSample { at: now, free_bytes, free_files: free });
                 write_samples(disk, dir, &samples)?;
             }
-            Ok::<_, std::io::Error>(samples)
+            Ok::<_, std::io::Error>(outlook(&samples, space.reserve_bytes, free))
         };
         match look() {
-            Ok(samples) => scarce(&samples, space.reserve_bytes, horizon_ms),
+            Ok(outlook) => Some(outlook),
             Err(error) => {
                 tracing::warn!(%error, "could not keep how much of the disk is free");
                 None
@@ -168,8 +186,26 @@ fn is_due(samples: &mut Vec<SpaceSample>, now: LogTime) -> bool {
     samples.last().is_none_or(|last| now.millis_since(last.at) >= SAMPLE_EVERY_MS)
 }
 
-/// What ends first, and in how many milliseconds, if that is within the horizon. Pure.
-fn scarce(samples: &[SpaceSample], reserve_bytes: u64, horizon_ms: u64) -> Option<(Scarce, u64)> {
+/// How long a disk lasts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Outlook {
+    free_files: Option<u64>,
+    bytes_end_in_ms: Option<u64>,
+    files_end_in_ms: Option<u64>,
+}
+
+impl Outlook {
+    /// What ends first, and in how many milliseconds, if that is within the horizon.
+    fn scarce(self, horizon_ms: u64) -> Option<(Scarce, u64)> {
+        let bytes = self.bytes_end_in_ms.map(|ms| (ms, Scarce::Bytes));
+        let first =
+            bytes.into_iter().chain(self.files_end_in_ms.map(|ms| (ms, Scarce::Files))).min();
+        first.filter(|(ms, _)| *ms <= horizon_ms).map(|(ms, what)| (what, ms))
+    }
+}
+
+/// As far as these samples tell. Pure.
+fn outlook(samples: &[SpaceSample], reserve_bytes: u64, free_files: Option<u64>) -> Outlook {
     let at = |sample: &SpaceSample| sample.at.as_millis();
     let bytes = samples.iter().map(|s| (at(s), s.free_bytes.saturating_sub(reserve_bytes)));
     let bytes: Vec<_> = bytes.collect();
@@ -179,15 +215,19 @@ fn scarce(samples: &[SpaceSample], reserve_bytes: u64, horizon_ms: u64) -> Optio
     let most = files.iter().map(|(_, files)| *files).max().unwrap_or(0);
     let files: Vec<_> =
         files.into_iter().map(|(at, left)| (at, left.saturating_sub(most / FILES_PART))).collect();
-    let bytes = pace::gone_in(&bytes, horizon_ms).map(|ms| (ms, Scarce::Bytes));
-    let files = pace::gone_in(&files, horizon_ms).map(|ms| (ms, Scarce::Files));
-    bytes.into_iter().chain(files).min().map(|(ms, what)| (what, ms))
+    let end = |left: &[pace::Left]| {
+        let newest = left.last().map_or(0, |(at, _)| *at);
+        let recent = &left[left.partition_point(|(at, _)| at + RECENT_MS < newest)..];
+        [left, recent].into_iter().filter_map(|left| pace::gone_in(left, u64::MAX)).min()
+    };
+    Outlook { free_files, bytes_end_in_ms: end(&bytes), files_end_in_ms: end(&files) }
 }
 
 /// In words that change a few times only until then: each is a log entry.
-fn filling(topic: &Topic, node: u64, what: Scarce, in_ms: u64) -> RaiseFinding {
+fn filling(topic: &Topic, node: u64, what: Scarce, in_ms: u64, state: &State) -> RaiseFinding {
     let days = in_ms / DAY_MS;
     let time = match [10, 7, 5, 3, 2].into_iter().find(|known| days >= *known) {
+        _ if days >= 14 => format!("in about {} weeks", days / 7),
         Some(known) => format!("in about {known} days"),
         None if days >= 1 => "in a day or two".to_owned(),
         None => "within a day".to_owned(),
@@ -199,8 +239,21 @@ fn filling(topic: &Topic, node: u64, what: Scarce, in_ms: u64) -> RaiseFinding {
     let message = format!(
         "the disk of node {node} {lacks} {time}, if it goes on as in the last days; then it takes no more backups"
     );
+    let keeps_all = |c: &&Cluster| Plan::of(state.policies(), &c.labels) == Plan::Everything;
+    let less = match state.clusters().filter(keeps_all).count() as u64 {
+        0 => "`strongroom policy show` says what is kept".to_owned(),
+        clusters if state.policies().is_some_and(|policies| !policies.list.is_empty()) => format!(
+            "no policy names {}, of which no point ever goes: add one to your file, such as {POLICY}",
+            count(clusters, "cluster")
+        ),
+        _ => format!(
+            "without a policy no point ever goes: save `{{version: 1, policies: [{POLICY}]}}` as fleet.yaml, see \
+             with `strongroom policy diff fleet.yaml` what would go, and `strongroom policy apply fleet.yaml` in \
+             time, since that waits"
+        ),
+    };
     topic.raise(message).with_remedy(format!(
-        "see what grows there ({look}); a larger disk or a bucket for the bundles helps: \
+        "see what grows there ({look}); {less}; a larger disk or a bucket for the bundles helps: \
          docs/operations/disk-full.md"
     ))
 }
@@ -231,7 +284,7 @@ mod tests {
     #[test]
     fn a_disk_is_full_by_what_ends_first_and_at_its_reserve() {
         let days = |samples: &[SpaceSample], reserve| {
-            scarce(samples, reserve, AHEAD_MS).map(|(what, ms)| (what, ms / DAY_MS))
+            outlook(samples, reserve, None).scarce(AHEAD_MS).map(|(what, ms)| (what, ms / DAY_MS))
         };
         // 24 bytes and 240 files a day.
         let both: Vec<_> = (0..=168).map(|h| sample(h, 300 - h, Some(100_000 - 10 * h))).collect();
@@ -241,27 +294,49 @@ mod tests {
         assert_eq!(days(&files, 0), Some((Scarce::Files, 3)));
         let uncounted: Vec<_> = (0..=168).map(|h| sample(h, 9000, None)).collect();
         assert_eq!(days(&uncounted, 0), None);
+        // Weeks ahead, and not months.
+        let slow =
+            |left: u64| (0..=240).map(|h| sample(h, left + 240 - h, None)).collect::<Vec<_>>();
+        assert_eq!(days(&slow(27 * 24), 0), Some((Scarce::Bytes, 27)));
+        assert_eq!(days(&slow(30 * 24), 0), None);
+        // What began four days ago.
+        let new: Vec<_> =
+            (0..=240_u64).map(|h| sample(h, 200 - h.saturating_sub(144), None)).collect();
+        assert_eq!(days(&new, 0), Some((Scarce::Bytes, 4)));
     }
 
     #[test]
-    fn samples_are_of_the_last_week_and_an_hour_apart() {
-        let mut samples: Vec<_> = (0..=200).map(|hour| sample(hour, 1, None)).collect();
-        let now = LogTime::from_millis(199 * HOUR_MS + HOUR_MS / 2);
+    fn samples_are_of_the_last_ten_days_and_an_hour_apart() {
+        let mut samples: Vec<_> = (0..=272).map(|hour| sample(hour, 1, None)).collect();
+        let now = LogTime::from_millis(271 * HOUR_MS + HOUR_MS / 2);
         assert!(!is_due(&mut samples, now));
         assert_eq!(samples.first(), Some(&sample(32, 1, None)));
-        assert_eq!(samples.last(), Some(&sample(199, 1, None)), "one of a clock that was ahead");
-        assert!(is_due(&mut samples, LogTime::from_millis(200 * HOUR_MS)));
+        assert_eq!(samples.last(), Some(&sample(271, 1, None)), "one of a clock that was ahead");
+        assert!(is_due(&mut samples, LogTime::from_millis(272 * HOUR_MS)));
         assert!(is_due(&mut Vec::new(), now));
     }
 
     #[test]
     fn people_hear_in_how_long_in_a_few_steps() {
         let told = |what, hours: u64| {
-            filling(&Topic::of_fleet(&DISK_FILLING), 2, what, hours * HOUR_MS).message
+            filling(&Topic::of_fleet(&DISK_FILLING), 2, what, hours * HOUR_MS, &State::new())
+                .message
         };
         assert!(told(Scarce::Bytes, 24 * 6).contains("is full in about 5 days"));
         assert_eq!(told(Scarce::Bytes, 24 * 6), told(Scarce::Bytes, 24 * 5));
         assert!(told(Scarce::Files, 30).contains("no inodes left for new files in a day or two"));
         assert!(told(Scarce::Files, 3).contains("within a day"));
+        assert!(told(Scarce::Bytes, 24 * 27).contains("is full in about 3 weeks"));
+    }
+
+    #[test]
+    fn the_policy_that_people_are_told_is_the_default() {
+        use crate::policy_file::{DEFAULT, PolicyFile};
+        let topic = Topic::of_fleet(&DISK_FILLING);
+        let remedy = filling(&topic, 2, Scarce::Files, 0, &State::new()).remedy;
+        assert!(remedy.contains("`strongroom policy show`"), "without clusters nothing is kept");
+        let told = format!("{{version: 1, policies: [{POLICY}]}}");
+        let [told, default] = [&told, DEFAULT].map(|text| PolicyFile::parse("f", text).unwrap());
+        assert!(told.policies.say_the_same(&default.policies));
     }
 }

@@ -1,5 +1,5 @@
 //! The keeper's housekeeping after every change of the state: fetches what is missing, tells the
-//! fleet what this node holds, and removes what ended uploads left behind.
+//! fleet what this node holds, and removes what ended uploads left behind and what no point needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use coordinator_core::{
     BundleRow, ClearFinding, Command, FindingKey, RecordHolders, Scope, State, limits,
 };
 use proto::ApiError;
-use proto_types::{BundleId, Code};
+use proto_types::{BundleId, Code, LogIndex};
 use storage::bundles::BundleStore;
 use storage::ledger::UploadClaim;
 
@@ -118,8 +118,9 @@ impl Keeper {
                 self.report_damage(bundle, false).await;
                 continue;
             }
-            if repaired.as_ref().is_err_and(|error| error.code() == Code::Busy) {
-                // It is arriving this very moment.
+            let is_busy = repaired.as_ref().is_err_and(|error| error.code() == Code::Busy);
+            if is_busy || !self.inner.raft.local().state.is_needed(&bundle) {
+                // It is arriving this very moment, or its point has gone meanwhile.
                 continue;
             }
             missing += u64::from(repaired.is_err());
@@ -214,24 +215,29 @@ impl Keeper {
         // A node that has just started may not have applied yet what it acknowledged before: a
         // lease that it does not know may still lie ahead in its log. After a linearizable read
         // it has applied everything that was committed, so such a lease has truly ended.
-        self.inner.raft.read().await?;
+        let view = self.inner.raft.read().await?;
+        let started = *self.inner.started.get_or_init(|| view.applied);
         let gate = self.inner.gate.clone().lock_owned().await;
-        let removed = self
+        let (removed, unneeded) = self
             .blocking("remove-abandoned", move |inner| {
                 let _gate = gate;
-                remove_abandoned(inner)
+                remove_abandoned(inner, started)
             })
             .await?;
         for bundle in removed {
             telemetry::abandoned_removed(bundle);
         }
-        Ok(())
+        self.remove_unneeded(&unneeded).await
     }
 }
 
 /// Under the gate. What is here is listed before the state is looked at: whatever is listed came
-/// in under a lease that the state knows by then, or knows to be over.
-fn remove_abandoned(inner: &Arc<Inner>) -> Result<Vec<BundleId>, ApiError> {
+/// in under a lease that the state knows by then, or knows to be over. Gives what was
+/// removed, and what else is here that no point needs.
+fn remove_abandoned(
+    inner: &Arc<Inner>,
+    started: LogIndex,
+) -> Result<(Vec<BundleId>, Vec<BundleId>), ApiError> {
     let claims = inner.noted(inner.ledger.all_claims())?;
     let held = inner.noted(inner.ledger.bundles())?;
     let partials = inner.store.partials().map_err(store_error)?;
@@ -254,8 +260,13 @@ fn remove_abandoned(inner: &Arc<Inner>) -> Result<Vec<BundleId>, ApiError> {
     // Without a claim, as after the ledger was lost: nobody is uploading anything, so nobody can
     // be about to commit it.
     if state.uploads().next().is_none() && state.restore().is_none() {
-        unwanted.extend(held.iter().map(|(bundle, _)| *bundle));
         unwanted.extend(partials.iter().map(|partial| partial.id));
+    }
+    // In a large fleet somebody always uploads; but who began after this process did has his claims.
+    let mut unneeded = Vec::new();
+    if state.uploads().all(|(_, lease)| lease.index > started) && state.restore().is_none() {
+        let held = held.iter().map(|(bundle, _)| *bundle);
+        unneeded.extend(held.filter(|id| state.bundle(id).is_none() && !unwanted.contains(id)));
     }
     let mut removed = Vec::new();
     // In the bucket, and so are all others: the copies here may go (invariant B1).
@@ -264,16 +275,11 @@ fn remove_abandoned(inner: &Arc<Inner>) -> Result<Vec<BundleId>, ApiError> {
         if arriving.contains(&bundle) || (state.is_needed(&bundle) && !state.is_released(&bundle)) {
             continue;
         }
-        // One that is being written stays: its writer finds the lease gone and wakes us again.
-        let Ok(_writing) = inner.receiving(bundle) else {
+        if inner.remove(bundle)? {
+            removed.push(bundle);
+        } else {
             busy.insert(bundle);
-            continue;
-        };
-        inner.wrote(inner.store.abandon(&bundle))?;
-        inner.wrote(inner.store.delete(&bundle))?;
-        inner.noted(inner.ledger.remove_bundle(&bundle))?;
-        lock(&inner.verified).remove(&bundle);
-        removed.push(bundle);
+        }
     }
     for claim in &claims {
         if busy.contains(&claim.bundle) {
@@ -292,7 +298,7 @@ fn remove_abandoned(inner: &Arc<Inner>) -> Result<Vec<BundleId>, ApiError> {
     for lease in ended {
         inner.noted(inner.ledger.release_claims(&lease))?;
     }
-    Ok(removed)
+    Ok((removed, unneeded))
 }
 
 #[cfg(test)]

@@ -68,7 +68,7 @@ impl Drop for SomeGo {
 
 fn takes_bundles(command: &Command) -> bool {
     match command {
-        Command::PerformAct(_) => true,
+        Command::PerformAct(_) | Command::RemovePoints(_) => true,
         Command::Keys(command) => matches!(**command, KeysCommand::ReplaceWraps(_)),
         _ => false,
     }

@@ -103,10 +103,12 @@ impl Shared {
     }
 }
 
-fn waiting(state: &State, act: LogIndex, row: &DelayedRow) -> v1::WaitingAct {
+fn waiting(state: &State, act: LogIndex, row: &DelayedRow, now: LogTime) -> v1::WaitingAct {
     let (what, cluster, delay_ms) = match &row.what {
         DelayedAct::DeleteCluster { cluster } => ("delete-cluster", Some(cluster), 0),
         DelayedAct::ShortenDelay { delay_ms } => ("shorten-delay", None, *delay_ms),
+        DelayedAct::SetPolicies { .. } => ("apply-policy", None, 0),
+        DelayedAct::SetLabels { cluster, .. } => ("label-cluster", Some(cluster), 0),
     };
     let named = cluster.and_then(|cluster| state.cluster(cluster));
     v1::WaitingAct {
@@ -118,7 +120,7 @@ fn waiting(state: &State, act: LogIndex, row: &DelayedRow) -> v1::WaitingAct {
         requested_by: row.requested_by.clone(),
         requested_ms: row.requested.as_millis(),
         approved_by: row.approved_by.clone().unwrap_or_default(),
-        due_ms: row.due.as_millis(),
+        due_ms: state.due(row, now).map_or(0, LogTime::as_millis),
     }
 }
 
@@ -249,10 +251,10 @@ impl Acts for ActsService {
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let state = &view.state;
-            let delay = state.act_delay();
+            let (delay, now) = (state.act_delay(), self.0.raft.log_time_now().await);
             Ok(v1::ListWaitingActsResponse {
                 read: Some(self.0.read_info(&view, stale)),
-                acts: state.acts().map(|(act, row)| waiting(state, act, row)).collect(),
+                acts: state.acts().map(|(act, row)| waiting(state, act, row, now)).collect(),
                 delay_ms: delay.delay_ms,
                 floor: delay.has_floor,
                 frozen: state.time_is_frozen(),

@@ -54,9 +54,16 @@ fn find<'a>(
     use v1::get_point_request::Which;
     let state = &view.state;
     match which {
-        Which::Sequence(sequence) => state
-            .point(&cluster.id, Sequence::new(*sequence))
-            .ok_or_else(|| no_point(&cluster.name, &format!("with number {sequence}"))),
+        Which::Sequence(sequence) => {
+            state.point(&cluster.id, Sequence::new(*sequence)).ok_or_else(|| {
+                let was_there = (1..cluster.head.sequence.get()).contains(sequence);
+                let why = match was_there && state.policies().is_some() {
+                    true => " (the policy may have let it go: `strongroom audit list` says when)",
+                    false => "",
+                };
+                no_point(&cluster.name, &format!("with number {sequence}{why}"))
+            })
+        }
         Which::AtMs(at) => state
             .point_at(&cluster.id, LogTime::from_millis(*at))
             .ok_or_else(|| no_point(&cluster.name, "at or before that time")),

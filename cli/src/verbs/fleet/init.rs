@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use ::coordinator::config::{Config, Settings};
+use ::coordinator::policy_file::PolicyFile;
 use agent::shown;
 use clap::Args;
 use proto_types::Code;
@@ -18,7 +19,7 @@ use crate::recovery::{Recovery, ShareArgs};
 use crate::staging::Staging;
 use crate::unit::Server;
 use crate::verbs::coordinator::{self, RunArgs};
-use crate::verbs::snapshot;
+use crate::verbs::{policy, snapshot};
 
 /// Arguments of `fleet init`.
 #[derive(Debug, Args)]
@@ -62,6 +63,15 @@ pub struct InitArgs {
     /// from a config of one of them, or from a file with such sections alone
     #[arg(long, value_name = "FILE", env = "STRONGROOM_INIT_SETTINGS")]
     pub settings: Option<PathBuf>,
+    /// What the fleet keeps: a policy file, or `default`. Without one no point ever goes; a snapshot brings its
+    /// own
+    #[arg(
+        long,
+        value_name = "FILE|default",
+        env = "STRONGROOM_INIT_POLICY",
+        conflicts_with = "from_snapshot"
+    )]
+    pub policy: Option<PathBuf>,
     /// Directory for the coordinator's files: absent, or empty
     #[arg(long, value_name = "DIR", env = "STRONGROOM_INIT_DIR")]
     pub dir: PathBuf,
@@ -106,6 +116,8 @@ struct FoundedView {
     recovery_key_fingerprint: String,
     /// Sections of the config that were taken over.
     settings: Vec<String>,
+    /// What is kept, in words.
+    keeps: String,
 }
 
 pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
@@ -163,6 +175,8 @@ async fn found(arguments: InitArgs, context: &Context) -> Result<FoundedView> {
     if arguments.trial && arguments.from_snapshot.is_none() {
         return Err(CliError::usage("--trial is for a snapshot: give --from-snapshot FILE"));
     }
+    let policy = arguments.policy.as_deref().map(policy::file::read).transpose()?;
+    let keeps = keeps(policy.as_ref().map(|(_, file)| file), arguments.from_snapshot.is_some());
     let address = advertised(&arguments.listen, arguments.advertise.as_deref())?;
     let data_dir = arguments
         .data_dir
@@ -200,6 +214,7 @@ async fn found(arguments: InitArgs, context: &Context) -> Result<FoundedView> {
     };
     let node = FirstNode {
         settings,
+        policy: policy.map(|(file, _)| file.text),
         id,
         name: arguments.node_name.unwrap_or_else(|| format!("coordinator-{id}")),
         listen: arguments.listen,
@@ -221,14 +236,27 @@ async fn found(arguments: InitArgs, context: &Context) -> Result<FoundedView> {
         directory: arguments.dir,
         recovery_key_fingerprint: seed.recovery.fingerprint().to_string(),
         settings: node.settings.sections(),
+        keeps,
     })
+}
+
+fn keeps(file: Option<&PolicyFile>, is_from_snapshot: bool) -> String {
+    let Some(file) = file.filter(|file| !file.policies.list.is_empty()) else {
+        return match is_from_snapshot {
+            true => "what the snapshot's policies say, once it is restored".to_owned(),
+            false => "every point, until `strongroom policy apply` says otherwise".to_owned(),
+        };
+    };
+    let all = file.policies.list.iter().map(|policy| format!("{} ({})", policy.name, policy.keep));
+    let tests = if file.tests() > 0 { "; its tests need clusters, and were not run" } else { "" };
+    format!("{}, days in {}{tests}", all.collect::<Vec<_>>().join(", "), file.policies.zone.name())
 }
 
 impl FoundedView {
     fn describe(&self) -> String {
         format!(
             "fleet         {} ({})\ncoordinator   {} ({}), node {}\nfiles         {}\n\
-             operator      {}, {}\nrecovery key  {}\n\n\
+             operator      {}, {}\nrecovery key  {}\nkeeps         {}\n\n\
              Compare the recovery key's fingerprint. Start the coordinator with\n  \
              {}\n\
              and move the operator's directory to where you work. For each further coordinator\n  \
@@ -243,6 +271,7 @@ impl FoundedView {
             self.operator,
             shown::path(&self.operator_dir),
             self.recovery_key_fingerprint,
+            self.keeps,
             Server::Coordinator.start(&self.config),
         )
     }

@@ -39,12 +39,15 @@ pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<F
 
 /// Where a cluster's points begin, for who asked for one before.
 async fn first_point(cluster: &str, context: &Context) -> Option<String> {
-    let first = PointSelector::Sequence(Sequence::new(1));
-    let found = in_fleet(context, cluster, first, ReadPurpose::Restore).await.ok()?;
-    let committed = found.store.point().committed_ms;
-    found.store.end().await;
-    let committed = when::local(committed, &TimeZone::system());
-    Some(format!("the first one is of {committed}: give --point {}@1", plain(cluster)))
+    let (_, client) = crate::operator::connect(context).ok()?;
+    let first =
+        crate::verbs::backup::points(&client, cluster, false, u64::MAX).await.ok()?.pop()?;
+    let committed = when::local(LogTime::from_millis(first.committed_ms), &TimeZone::system());
+    Some(format!(
+        "the first one is of {committed}: give --point {}@{}",
+        plain(cluster),
+        first.sequence
+    ))
 }
 
 /// Which point of which cluster.

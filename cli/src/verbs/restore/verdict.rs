@@ -22,7 +22,11 @@ pub(super) fn nothing(opened: &OpenedPoint, plan: &Plan<'_>) -> Option<CliError>
         return Some(error.with_remedy("name what you want with --include"));
     }
     let earlier = format!("{}@{}", plain(&opened.info().cluster_name), sequence - 1);
-    Some(error.with_remedy(format!("restore an earlier point, as --point {earlier}")))
+    Some(
+        error.with_remedy(format!(
+            "restore an earlier point, as --point {earlier} if it is still kept"
+        )),
+    )
 }
 
 /// One of the chosen items of a part, where it leaves out all of them.

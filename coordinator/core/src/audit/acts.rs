@@ -111,6 +111,9 @@ impl Command {
             Self::PerformAct(_) => ("perform-act", Always),
             Self::SetActDelay(_) => ("set-act-delay", Always),
             Self::HoldPoint(_) => ("hold-point", Always),
+            Self::SetPolicies(_) => ("apply-policy", Always),
+            Self::SetLabels(_) => ("label-cluster", Always),
+            Self::RemovePoints(_) => ("remove-points", Always),
         };
         Some(Act { word, when })
     }
@@ -223,6 +226,7 @@ pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Su
             DelayedAct::ShortenDelay { delay_ms } => {
                 Subject::text(&format!("wait {delay_ms} ms and no longer"))
             }
+            DelayedAct::SetPolicies { .. } | DelayedAct::SetLabels { .. } => Subject::default(),
         },
         Command::DecideAct(command) => Subject::text(&format!("act {}", command.act)),
         Command::PerformAct(command) => Subject::text(&format!("act {}", command.act)),
@@ -231,6 +235,17 @@ pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Su
             Subject { sequence: Some(command.sequence), ..Subject::cluster(command.cluster) }
                 .with_text(&format!("until {} ms", command.until.as_millis()))
         }
+        Command::SetPolicies(command) => {
+            let policies = command.policies.list.iter();
+            let policies = policies.map(|policy| format!("{} ({})", policy.name, policy.keep));
+            Subject::text(&retention_set(outcome, policies))
+        }
+        Command::SetLabels(command) => {
+            let set = command.set.iter().map(|(key, value)| format!("{key}={value}"));
+            let all = set.chain(command.remove.iter().map(|key| format!("{key}-")));
+            Subject::cluster(command.cluster).with_text(&retention_set(outcome, all))
+        }
+        Command::RemovePoints(command) => Subject::cluster(command.cluster),
         Command::RecordHolders(_)
         | Command::RecordObjects(_)
         | Command::AnnounceObject(_)
@@ -288,6 +303,16 @@ fn keys(state: &State, command: &KeysCommand) -> Subject {
         }
         KeysCommand::ShowAuthority(shown) => party(shown),
     }
+}
+
+/// What became of a change, and then as much of it as an entry takes.
+fn retention_set(outcome: &Outcome, parts: impl Iterator<Item = String>) -> String {
+    let mut text = String::new();
+    if let Outcome::RetentionSet { act, withdrawn } = outcome {
+        text.extend(withdrawn.map(|act| format!("withdraws act {act}; ")));
+        text.extend(act.map(|act| format!("waits as act {act}; ")));
+    }
+    text + &parts.collect::<Vec<_>>().join(" ")
 }
 
 fn of_cluster(cluster: Option<ClusterId>) -> Subject {

@@ -1,9 +1,12 @@
 //! What is encoded of acts that wait, in requests and in the state.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 use proto_types::{LogIndex, LogTime};
 
 use super::DecodeError;
+use super::retention::{WirePolicies, get_policies, put_policies};
 use super::wire::{At, WireId, id, present};
 use crate::delayed::{ActDelay, DecideAct, DelayedAct, DelayedRow, RequestAct, SetActDelay};
 
@@ -11,13 +14,17 @@ const WHAT: &str = "act that waits";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireAct {
-    /// 1 delete a cluster, 2 shorten the delay.
+    /// 1 delete a cluster, 2 shorten the delay, 3 set policies, 4 set labels.
     #[prost(uint32, tag = "1")]
     kind: u32,
     #[prost(bytes = "vec", tag = "2")]
     cluster: Vec<u8>,
     #[prost(uint64, tag = "3")]
     delay_ms: u64,
+    #[prost(message, optional, tag = "4")]
+    policies: Option<WirePolicies>,
+    #[prost(btree_map = "string, string", tag = "5")]
+    labels: BTreeMap<String, String>,
 }
 
 impl WireAct {
@@ -28,18 +35,31 @@ impl WireAct {
                 Self { kind: 1, cluster: cluster.put(), ..empty }
             }
             DelayedAct::ShortenDelay { delay_ms } => Self { kind: 2, delay_ms: *delay_ms, ..empty },
+            DelayedAct::SetPolicies { policies } => {
+                Self { kind: 3, policies: Some(put_policies(policies)), ..empty }
+            }
+            DelayedAct::SetLabels { cluster, labels } => {
+                Self { kind: 4, cluster: cluster.put(), labels: labels.clone(), ..empty }
+            }
         }
     }
 
-    fn get(wire: Self) -> Result<DelayedAct, DecodeError> {
+    fn get(wire: &Self) -> Result<DelayedAct, DecodeError> {
         let at = At(WHAT, "act");
         let act = match wire.kind {
             1 => DelayedAct::DeleteCluster { cluster: id(at, &wire.cluster)? },
             2 => DelayedAct::ShortenDelay { delay_ms: wire.delay_ms },
+            3 => DelayedAct::SetPolicies {
+                policies: get_policies(present(at, wire.policies.as_ref())?)?,
+            },
+            4 => DelayedAct::SetLabels {
+                cluster: id(at, &wire.cluster)?,
+                labels: wire.labels.clone(),
+            },
             _ => return Err(at.invalid()),
         };
         // Fields that mean nothing for this kind must not be there.
-        if Self::put(&act) == wire { Ok(act) } else { Err(at.invalid()) }
+        if Self::put(&act) == *wire { Ok(act) } else { Err(at.invalid()) }
     }
 }
 
@@ -47,7 +67,7 @@ pub(super) fn put_request(command: &RequestAct) -> WireAct {
     WireAct::put(&command.what)
 }
 
-pub(super) fn get_request(wire: WireAct) -> Result<RequestAct, DecodeError> {
+pub(super) fn get_request(wire: &WireAct) -> Result<RequestAct, DecodeError> {
     Ok(RequestAct { what: WireAct::get(wire)? })
 }
 
@@ -120,7 +140,7 @@ pub(super) fn put_row(act: LogIndex, row: &DelayedRow) -> WireActRow {
 
 pub(super) fn get_row(wire: WireActRow) -> Result<(LogIndex, DelayedRow), DecodeError> {
     let row = DelayedRow {
-        what: WireAct::get(present(At(WHAT, "act"), wire.what)?)?,
+        what: WireAct::get(&present(At(WHAT, "act"), wire.what)?)?,
         requested_by: wire.requested_by,
         requested: LogTime::from_millis(wire.requested_ms),
         approved_by: wire.approved_by,

@@ -176,6 +176,13 @@ pub(super) fn to_wire(outcome: &Outcome) -> WireOutcome {
         Outcome::PointHeld { until } => {
             WireOutcome { kind: 110, time_ms: until.as_millis(), ..empty }
         }
+        Outcome::RetentionSet { act, withdrawn } => WireOutcome {
+            kind: 120,
+            index: act.map_or(0, LogIndex::get),
+            number: withdrawn.map_or(0, LogIndex::get),
+            ..empty
+        },
+        Outcome::PointsRemoved { removed } => WireOutcome { kind: 121, done: *removed, ..empty },
     }
 }
 
@@ -263,6 +270,11 @@ pub(super) fn from_wire(wire: WireOutcome) -> Result<Outcome, DecodeError> {
         53 => Outcome::ActPerformed,
         54 => Outcome::ActDelaySet { delay_ms: wire.number },
         110 => Outcome::PointHeld { until: time },
+        120 => Outcome::RetentionSet {
+            act: (wire.index != 0).then_some(index),
+            withdrawn: (wire.number != 0).then(|| LogIndex::new(wire.number)),
+        },
+        121 => Outcome::PointsRemoved { removed: wire.done },
         _ => return Err(DecodeError::Unknown { what: WHAT }),
     };
     // Fields that mean nothing for this kind must not be there.

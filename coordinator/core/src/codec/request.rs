@@ -9,7 +9,7 @@ use super::wire::{
     At, WireAuthority, WireFindingKey, WireId, WireJump, WireProof, WireRecovery, WireWord, array,
     id, id_or_none, ids, level, nodes, present, put_ids, put_nodes, put_or_none, word,
 };
-use super::{DecodeError, audit, bucket, delayed, enrolment, erasure, keys};
+use super::{DecodeError, audit, bucket, delayed, enrolment, erasure, keys, retention};
 use crate::command::{
     AbandonRestore, AcquireEpoch, AddNode, AddedBundle, BeginChange, BeginRestore, ChangedContent,
     ClearFinding, Command, CommitPoint, ConfirmTime, Content, CreateJoinToken, EndReadLease,
@@ -21,6 +21,7 @@ use crate::command::{
 use crate::delayed::PerformAct;
 use crate::dropped::Dropped;
 use crate::enrolment::RevokeParty;
+use crate::retention::SetPolicies;
 
 const WHAT: &str = "log entry";
 
@@ -39,7 +40,8 @@ pub(super) struct WireRequest {
     #[prost(
         oneof = "WireCommand",
         tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, \
-                34, 35, 36, 37, 38, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 52, 53, 60, 63, 64, 65, 66, 67, 68, 69, 70, 71, 75, 110"
+                34, 35, 36, 37, 38, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 52, 53, 60, 63, 64, 65, 66, 67, 68, 69, 70, 71, 75, 110, \
+                120, 121, 122"
     )]
     command: Option<WireCommand>,
 }
@@ -152,6 +154,12 @@ enum WireCommand {
     SetActDelay(delayed::WireDelay),
     #[prost(message, tag = "110")]
     HoldPoint(erasure::WireHold),
+    #[prost(message, tag = "120")]
+    SetPolicies(retention::WirePolicies),
+    #[prost(message, tag = "121")]
+    SetLabels(retention::WireLabels),
+    #[prost(message, tag = "122")]
+    RemovePoints(retention::WireRemove),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -558,6 +566,9 @@ fn put_command(command: &Command) -> WireCommand {
         Command::PerformAct(c) => WireCommand::PerformAct(c.act.get()),
         Command::SetActDelay(c) => WireCommand::SetActDelay(delayed::put_set(*c)),
         Command::HoldPoint(c) => WireCommand::HoldPoint(erasure::put_hold(c)),
+        Command::SetPolicies(c) => WireCommand::SetPolicies(retention::put_policies(&c.policies)),
+        Command::SetLabels(c) => WireCommand::SetLabels(retention::put_labels(c)),
+        Command::RemovePoints(c) => WireCommand::RemovePoints(retention::put_remove(c)),
     }
 }
 
@@ -765,11 +776,16 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
             Command::RevokeParty(RevokeParty { party: enrolment::WireParty::get(Some(c))? })
         }
         WireCommand::DecideEnrolment(c) => Command::DecideEnrolment(enrolment::get_decide(&c)?),
-        WireCommand::RequestAct(c) => Command::RequestAct(delayed::get_request(c)?),
+        WireCommand::RequestAct(c) => Command::RequestAct(delayed::get_request(&c)?),
         WireCommand::DecideAct(c) => Command::DecideAct(delayed::get_decide(c)),
         WireCommand::PerformAct(act) => Command::PerformAct(PerformAct { act: LogIndex::new(act) }),
         WireCommand::SetActDelay(c) => Command::SetActDelay(delayed::get_set(c)),
         WireCommand::HoldPoint(c) => Command::HoldPoint(erasure::get_hold(&c)?),
+        WireCommand::SetPolicies(c) => {
+            Command::SetPolicies(SetPolicies { policies: retention::get_policies(&c)? })
+        }
+        WireCommand::SetLabels(c) => Command::SetLabels(Box::new(retention::get_labels(c)?)),
+        WireCommand::RemovePoints(c) => Command::RemovePoints(retention::get_remove(&c)?),
     })
 }
 

@@ -4,33 +4,37 @@
 //! state = "SRSTATE\0" version:u16 row* end
 //! row   = length:u32 message            integers little-endian
 //! ```
-//! What a point needs is not written but made again from what its parent needs, so that a snapshot
-//! grows with the changes and not with the points. Rows come in an order in which each one finds
-//! what it refers to: meta, clusters, bundles, points (parents first), leases, sessions, findings,
+//! Rows come in an order in which each one finds what it refers to: meta, clusters, bundles, points
+//! (oldest first), leases, sessions, findings,
 //! nodes, the change of voters, the restore under way with its pieces, forced recoveries, the
 //! bundles' home, objects, scheduled snapshots, the certificate authority, join tokens, the audit log,
 //! parties, enrolment tokens, agents that wait, how long acts wait, and those that do, former recovery
 //! keys, attested shares, orders for keys, lineages, holds, keys of deleted clusters, former certificate
-//! authorities, and who has moved on from the last of them.
+//! authorities, who has moved on from the last of them, and the policies.
 
+use std::borrow::Cow;
 use std::io::{Read, Write};
+use std::ops::Range;
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdMap;
 use prost::Message;
-use proto_types::{BundleId, LogTime};
+use proto_types::LogTime;
 
 use super::{
     DecodeError, STATE_MAGIC, STATE_VERSION, audit, bucket, delayed, enrolment, erasure, exact,
-    keys, succession,
+    keys, retention, succession,
 };
 use crate::audit::AuditLog;
 use crate::delayed::ActDelay;
+use crate::retention::{RETENTION_LEVEL, Retention};
 use crate::rows::{Home, PointRow};
 use crate::state::State;
+use needs::{NeedsReader, NeedsWriter};
 use rows::{Row, WireEnd, WireRow};
 
 mod joining;
+mod needs;
 mod point;
 mod rows;
 
@@ -60,9 +64,7 @@ pub(super) fn write_first(state: &State, out: &mut dyn Write) -> std::io::Result
     for (id, bundle) in &state.bundles {
         writer.row(rows::put_bundle(id, bundle))?;
     }
-    for point in state.points.values().take(first_points(state)) {
-        writer.point(point)?;
-    }
+    writer.points(state, 0..first_points(state))?;
     writer.flush()
 }
 
@@ -72,9 +74,7 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
     let first = first_points(state);
     // The meta row and those after it.
     writer.rows = (1 + state.clusters.len() + state.bundles.len() + first) as u64;
-    for point in state.points.values().skip(first) {
-        writer.point(point)?;
-    }
+    writer.points(state, first..state.points.len())?;
     for (id, lease) in &state.uploads {
         writer.row(rows::put_upload(id, lease))?;
     }
@@ -165,6 +165,9 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
     for party in &state.succession.moved {
         writer.row(Row::Moved(succession::put_moved(party)))?;
     }
+    if state.retention != Retention::default() {
+        writer.row(Row::Retention(retention::put_row(&state.retention)))?;
+    }
     let rows = writer.rows;
     writer.row(Row::End(WireEnd { rows }))?;
     writer.flush()
@@ -195,8 +198,14 @@ impl<'a> RowWriter<'a> {
         self.framed(|_, piece| WireRow { row: Some(row) }.encode_raw(piece))
     }
 
-    fn point(&mut self, row: &PointRow) -> std::io::Result<()> {
-        self.framed(|body, piece| point::encode(row, body, piece))
+    fn points(&mut self, state: &State, which: Range<usize>) -> std::io::Result<()> {
+        // Older programs must be able to read what is written below that level.
+        let mut needs = (state.level >= RETENTION_LEVEL).then(|| NeedsWriter::new(state));
+        for row in state.points.values().take(which.end).skip(which.start) {
+            let needs = needs.as_mut().map_or(&[][..], |needs| needs.bytes(&row.needs));
+            self.framed(|body, piece| point::encode(row, needs, body, piece))?;
+        }
+        Ok(())
     }
 
     fn framed(&mut self, put: impl FnOnce(&mut Vec<u8>, &mut Vec<u8>)) -> std::io::Result<()> {
@@ -232,13 +241,14 @@ pub(super) fn read(input: &mut dyn Read) -> Result<State, DecodeError> {
     let mut state = State::new();
     let mut found = 0;
     let mut rows = RowReader { input, bytes: Vec::new() };
+    let mut needs = NeedsReader::default();
     let expected = loop {
         match rows.next()? {
             Found::Row(Row::End(end)) => break end.rows,
             Found::Row(row) => add(&mut state, row, found == 0)?,
-            Found::Point(_) if found == 0 => return Err(contradiction(META_FIRST)),
-            Found::Point(point) => {
-                let point = with_needs(&state, point)?;
+            Found::Point(..) if found == 0 => return Err(contradiction(META_FIRST)),
+            Found::Point(point, bytes) => {
+                let point = needs.complete(&state, point, &bytes)?;
                 once(&mut state.points, (point.cluster, point.sequence), Arc::new(point))?;
             }
         }
@@ -247,16 +257,17 @@ pub(super) fn read(input: &mut dyn Read) -> Result<State, DecodeError> {
     if found != expected {
         return Err(DecodeError::RowCount { found, expected });
     }
+    needs.check_counts(&state)?;
     check_heads(&state)?;
     audit::check_log(&state.audit)?;
     Ok(state)
 }
 
 /// A row that was read.
-enum Found {
+enum Found<'a> {
     Row(Row),
-    /// Without what it needs.
-    Point(PointRow),
+    /// Without what it needs, and the bytes that say that.
+    Point(PointRow, Cow<'a, [u8]>),
 }
 
 struct RowReader<'a> {
@@ -265,7 +276,7 @@ struct RowReader<'a> {
 }
 
 impl RowReader<'_> {
-    fn next(&mut self) -> Result<Found, DecodeError> {
+    fn next(&mut self) -> Result<Found<'_>, DecodeError> {
         let mut length = [0; 4];
         self.input.read_exact(&mut length).map_err(DecodeError::Read)?;
         let length = u32::from_le_bytes(length);
@@ -274,12 +285,15 @@ impl RowReader<'_> {
         }
         self.bytes.resize(length as usize, 0);
         self.input.read_exact(&mut self.bytes).map_err(DecodeError::Read)?;
-        if let Some(point) = point::decode(&self.bytes) {
-            return Ok(Found::Point(point));
+        if let Some((point, needs)) = point::decode(&self.bytes) {
+            return Ok(Found::Point(point, needs.into()));
         }
         match exact::<WireRow>(WHAT, &self.bytes)?.row {
             None => Err(DecodeError::Unknown { what: WHAT }),
-            Some(Row::Point(wire)) => rows::get_point(wire).map(Found::Point),
+            Some(Row::Point(mut wire)) => {
+                let needs = std::mem::take(&mut wire.needs);
+                Ok(Found::Point(rows::get_point(wire)?, needs.into()))
+            }
             Some(row) => Ok(Found::Row(row)),
         }
     }
@@ -465,6 +479,12 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
                 return Err(contradiction("a party that moved without need"));
             }
         }
+        Row::Retention(row) => {
+            if state.retention != Retention::default() || state.level < RETENTION_LEVEL {
+                return Err(contradiction("policies twice, or below their level"));
+            }
+            state.retention = retention::get_row(&row)?;
+        }
         // `read` takes these itself.
         Row::Point(_) | Row::End(_) => return Err(contradiction("a row after the last")),
     }
@@ -484,38 +504,6 @@ fn once<K: Ord + Clone, V: Clone>(
         None => Ok(()),
         Some(_) => Err(contradiction("a row is there twice")),
     }
-}
-
-/// Makes again what the point needs: what its parent needs, less the dropped, with the added.
-fn with_needs(state: &State, mut point: PointRow) -> Result<PointRow, DecodeError> {
-    let roles = |p: &PointRow| [Some(p.manifest), p.base, Some(p.key_bundle), Some(p.wraps)];
-    let mut needs: OrdSet<BundleId> = if point.parent.get() == 0 {
-        OrdSet::new()
-    } else {
-        let parent = state.point(&point.cluster, point.parent);
-        let parent = parent.ok_or_else(|| contradiction("a point without its parent"))?;
-        // Most say that nothing changed.
-        if point.dropped.is_empty() && point.added.is_empty() && roles(&point) == roles(parent) {
-            point.needs = parent.needs.clone();
-            return Ok(point);
-        }
-        parent.needs.clone()
-    };
-    for bundle in &point.dropped {
-        if needs.remove(bundle).is_none() {
-            return Err(contradiction("a point drops what its parent does not need"));
-        }
-    }
-    for bundle in &point.added {
-        if needs.insert(*bundle).is_some() || state.bundle(bundle).is_none() {
-            return Err(contradiction("a point adds a bundle that is not there"));
-        }
-    }
-    if !roles(&point).iter().flatten().all(|bundle| needs.contains(bundle)) {
-        return Err(contradiction("a point lacks its manifest, base, key bundle or wraps"));
-    }
-    point.needs = needs;
-    Ok(point)
 }
 
 fn check_heads(state: &State) -> Result<(), DecodeError> {

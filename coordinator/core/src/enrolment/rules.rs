@@ -244,6 +244,7 @@ fn begin(
     enrolled: Enrolled,
     ends: LogTime,
 ) -> u32 {
+    crate::retention::note_role(state, now, &party, role);
     let before = state.party(&party).cloned().unwrap_or_default();
     let generation = before.issued.saturating_add(1).max(before.least);
     let row = PartyRow {

@@ -278,6 +278,9 @@ fn audit_table_of_acts_is_total_and_frozen() {
     let expected = [
         ("init-fleet", "init_fleet", "always"),
         ("hold-point", "hold_point", "always"),
+        ("apply-policy", "set_policies", "always"),
+        ("label-cluster", "set_labels", "always"),
+        ("remove-points", "remove_points", "always"),
         ("acknowledge-erasure", "acknowledge_erasure", "always"),
         ("rotate-authority", "succeed_authority", "always"),
         ("show-authority", "show_authority", "refused"),

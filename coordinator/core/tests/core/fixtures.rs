@@ -227,6 +227,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
     let numbered = numbered.chain(crate::delayed::commands().into_iter().zip(6801..));
     let numbered = numbered.chain(crate::erasure::commands().into_iter().zip(11_001..));
     let numbered = numbered.chain(crate::succession::commands().into_iter().zip(11_101..));
+    let numbered = numbered.chain(crate::retention_changes::commands().into_iter().zip(12_001..));
     let carried = ("commit_point-carried", crate::carried::sample());
     let numbered = numbered.chain([(carried, 8801)]);
     numbered
@@ -347,6 +348,15 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
         ("act_performed".to_owned(), Outcome::ActPerformed),
         ("act_delay_set".to_owned(), Outcome::ActDelaySet { delay_ms: 9 }),
         ("point_held".to_owned(), Outcome::PointHeld { until: time }),
+        ("retention_set".to_owned(), Outcome::RetentionSet { act: None, withdrawn: None }),
+        (
+            "retention_set-waits".to_owned(),
+            Outcome::RetentionSet {
+                act: Some(LogIndex::new(9)),
+                withdrawn: Some(LogIndex::new(7)),
+            },
+        ),
+        ("points_removed".to_owned(), Outcome::PointsRemoved { removed: 5 }),
     ];
     let refused = |(name, refusal)| (format!("refused-{name}"), Outcome::Refused(refusal));
     outcomes.extend(refusals().into_iter().map(refused));
@@ -588,7 +598,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
         assert_eq!(&codec::decode_request(&frozen[name]).unwrap(), request, "{name}");
     }
     // Every command is among them: a new one does not compile here until it is counted.
-    let mut seen = [false; 48];
+    let mut seen = [false; 51];
     for (_, request) in &samples {
         seen[match &request.command {
             Command::InitFleet(_) => 0,
@@ -639,9 +649,12 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::PerformAct(_) => 44,
             Command::SetActDelay(_) => 45,
             Command::HoldPoint(_) => 47,
+            Command::SetPolicies(_) => 48,
+            Command::SetLabels(_) => 49,
+            Command::RemovePoints(_) => 50,
         }] = true;
     }
-    assert_eq!(seen, [true; 48]);
+    assert_eq!(seen, [true; 51]);
 }
 
 #[test]
@@ -664,7 +677,7 @@ fn frozen_outcomes_of_version_1_are_read_and_written() {
             .chain(36..=37)
             .chain(44..=54)
             .chain(55..=58)
-            .chain([110])
+            .chain([110, 120, 121])
             .collect()
     );
 }
@@ -685,6 +698,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     let carried = crate::carried::state();
     let erased = crate::erasure::state();
     let succession = crate::succession::state();
+    let retention = crate::retention_changes::state();
     let samples = [
         ("state", &state),
         ("state-members", &members),
@@ -701,6 +715,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
         ("state-carried", &carried),
         ("state-erased", &erased),
         ("state-succession", &succession),
+        ("state-retention", &retention),
     ];
     let samples = samples.map(|(name, state)| (name.to_owned(), state_bytes(state)));
     check_frozen("state.hex", &samples);
@@ -720,6 +735,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     assert!(codec::read_state(&mut &frozen["state-carried"][..]).unwrap() == carried);
     assert!(codec::read_state(&mut &frozen["state-erased"][..]).unwrap() == erased);
     assert!(codec::read_state(&mut &frozen["state-succession"][..]).unwrap() == succession);
+    assert!(codec::read_state(&mut &frozen["state-retention"][..]).unwrap() == retention);
     assert!(state.uploads().count() > 0 && state.reads().count() > 0);
     assert!(state.findings().count() > 0 && state.session(&session(6)).is_some());
 }

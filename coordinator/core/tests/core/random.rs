@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator_core::{
-    AcquireEpoch, AnnounceObject, Applied, BundleHome, ClearFinding, Command, EndReadLease,
-    EndUpload, Event, ExpireLeases, ExpireSessions, FindingKey, LogContext, Outcome, RaiseFinding,
-    RecordHolders, RecordObjects, RenewLease, Request, Scope, SetBundleHome, State, UploadEnd,
-    apply, codec, majority,
+    AcquireEpoch, Actor, AnnounceObject, Applied, BundleHome, ClearFinding, Command, EndReadLease,
+    EndUpload, Event, ExpireLeases, ExpireSessions, FindingKey, LogContext, Outcome,
+    RETENTION_LEVEL, RaiseFinding, RaiseLevel, RecordHolders, RecordObjects, RemovePoints,
+    RenewLease, Request, Rule, Run, Scope, Sender, SetBundleHome, State, UploadEnd, apply, codec,
+    majority,
 };
 use proptest::prelude::{
     Just, ProptestConfig, Strategy, any, prop, prop_assert, prop_oneof, proptest,
@@ -15,6 +16,7 @@ use proptest::prelude::{
 use proptest::strategy::ValueTree;
 use proto_types::{BundleId, BundleKind, DekId, LeaseId, LogIndex, LogTime, NodeId, Severity};
 
+use crate::retention::{everywhere, set};
 use crate::scenario::{
     Draft, HOUR_MS, World, cluster, dek, instance, lease, open_read, open_upload, seq, session,
 };
@@ -42,6 +44,7 @@ enum Action {
     Settle,
     Announce { n: u8, lease: u8, which: u8 },
     Objects { present: u32, absent: u32, gone: bool },
+    Remove { n: u8, first: u8, more: u8 },
 }
 
 fn action() -> impl Strategy<Value = Action> {
@@ -50,6 +53,7 @@ fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
         1 => any::<bool>().prop_map(|bucket| Action::Home { bucket }),
         1 => Just(Action::Settle),
+        5 => (n.clone(), 0..3_u8, 0..6_u8).prop_map(|(n, first, more)| Action::Remove { n, first, more }),
         8 => (n.clone(), id.clone(), 0..4_u8)
             .prop_map(|(n, lease, which)| Action::Announce { n, lease, which }),
         2 => (any::<u32>(), prop_oneof![3 => Just(0), 1 => any::<u32>()], any::<bool>())
@@ -187,6 +191,10 @@ fn command(world: &mut World, action: &Action) -> Option<Command> {
                 gone: deleted.collect(),
             })
         }
+        Action::Remove { n, first, more } => {
+            let runs = vec![Run { first: seq(first.into()), last: seq((first + more).into()) }];
+            Command::RemovePoints(RemovePoints { cluster: cluster(n), runs })
+        }
         Action::ClockBack { ms } => {
             world.now_ms = world.now_ms.saturating_sub(ms);
             return None;
@@ -273,7 +281,10 @@ impl Step<'_> {
     fn committed_points_never_change(&self) {
         for n in [1, 2] {
             for point in self.before.points(&cluster(n)) {
-                assert_eq!(self.after.point(&cluster(n), point.sequence), Some(point));
+                match self.after.point(&cluster(n), point.sequence) {
+                    Some(after) => assert_eq!(after, point),
+                    None => assert!(matches!(self.request.command, Command::RemovePoints(_))),
+                }
             }
         }
     }
@@ -282,7 +293,7 @@ impl Step<'_> {
         for n in [1, 2] {
             let mut before = (seq(0), LogTime::ZERO, LogIndex::new(0));
             for point in self.after.points(&cluster(n)) {
-                assert_eq!((point.parent, point.sequence), (before.0, before.0.next()));
+                assert!(point.parent >= before.0 && point.sequence == point.parent.next());
                 assert!(point.committed >= before.1 && point.index > before.2);
                 before = (point.sequence, point.committed, point.index);
             }
@@ -323,7 +334,7 @@ impl Step<'_> {
         assert_eq!(live(self.after), expect);
         let pinned = self.after.uploads().flat_map(|(_, lease)| &lease.pinned);
         for bundle in pinned.chain(self.after.reads().flat_map(|(_, lease)| &lease.pinned)) {
-            assert!(self.after.is_needed(bundle));
+            assert!(self.after.is_needed(bundle) && self.after.bundle(bundle).is_some());
         }
     }
 
@@ -416,6 +427,8 @@ fn run(actions: &[(Action, Option<(u8, u8)>)]) -> (World, Vec<Entry>) {
         let acquire = AcquireEpoch { cluster: cluster(n), instance: instance(0) };
         setup.push(Command::AcquireEpoch(acquire));
     }
+    setup.push(Command::RaiseLevel(RaiseLevel { to: RETENTION_LEVEL }));
+    setup.push(set(everywhere(&[(Rule::Hourly, 1)])));
     let setup_len = setup.len();
     for at in 0..setup_len + actions.len() {
         let (command, sender) = if at < setup_len {
@@ -426,6 +439,10 @@ fn run(actions: &[(Action, Option<(u8, u8)>)]) -> (World, Vec<Entry>) {
         };
         let Some(command) = command else { continue };
         let mut request = world.request(command);
+        if matches!(request.command, Command::SetPolicies(_)) {
+            let (actor, via) = (Actor::Coordinator(NodeId::new(1)), NodeId::new(1));
+            request.sender = Some(Sender { actor, certificate: None, via });
+        }
         request.session = sender.map(|(id, number)| (session(id), number.into()));
         let before = world.state.clone();
         let applied = world.apply(&request);
@@ -482,15 +499,19 @@ proptest! {
 fn random_actions_reach_commits_and_refusals() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let strategy = prop::collection::vec((action(), sender()), 60..80);
-    let (mut commits, mut refusals, mut deepest) = (0, 0, 0);
+    let (mut commits, mut refusals, mut deepest, mut gone) = (0, 0, 0, 0);
     for _ in 0..20 {
         let actions = strategy.new_tree(&mut runner).unwrap().current();
         let (world, log) = run(&actions);
         for entry in &log {
             commits += usize::from(matches!(entry.applied.outcome, Outcome::Committed { .. }));
             refusals += usize::from(entry.applied.outcome.refusal().is_some());
+            if let Outcome::PointsRemoved { removed } = entry.applied.outcome {
+                gone += removed;
+            }
         }
-        deepest = deepest.max(world.state.points(&cluster(1)).count());
+        deepest = deepest.max(world.head(1).map_or(0, |head| head.sequence.get()));
     }
     assert!(commits > 60 && refusals > 60 && deepest > 4, "{commits} {refusals} {deepest}");
+    assert!(gone > 10, "{gone}");
 }

@@ -171,6 +171,12 @@ impl Guard for ControllerGuard {
         told::KINDS.iter().any(|known| known.name == kind) && is_unknown || is_of_objects
     }
 
+    fn wanted(&self) -> Vec<(Sequence, u64)> {
+        let unfinished = self.unfinished.iter().flat_map(|begun| [begun.point, begun.safety]);
+        let unfinished = unfinished.map(|point| (point, standing::HOLD_MILLIS));
+        unfinished.chain(self.memory.wanted(self.record.get().newest)).collect()
+    }
+
     fn notes(&self) -> Value {
         let key_secret = self.record.get().key_secret == Some(true);
         let kept = standing::Kept { key_secret, ..self.memory.kept() };

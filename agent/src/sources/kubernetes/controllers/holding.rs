@@ -14,6 +14,8 @@ use crate::sources::{Listener, SeenPoint};
 pub(crate) struct Holding {
     /// The newest proved point that was seen to hold its objects, and how many.
     pub(crate) point: Option<(Sequence, u64)>,
+    /// The newest point that was seen, whatever it holds.
+    pub(crate) newest: Option<Sequence>,
     /// Whether any point that was seen holds the Secret that opens its data; `None`: no such Secret is
     /// named, or no point was seen.
     pub(crate) key_secret: Option<bool>,
@@ -41,6 +43,7 @@ impl Holding {
         // A point that lacks it takes nothing from those before.
         self.key_secret = self.key_secret.filter(|is| *is).or(key_secret);
         self.init_config = init_config;
+        self.newest = self.newest.max(Some(point));
         if things > 0 {
             self.point = self.point.max(Some((point, things)));
         }

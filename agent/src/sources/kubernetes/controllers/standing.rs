@@ -14,6 +14,10 @@ pub(crate) const STOPPED_MILLIS: u64 = 15_000;
 const EMPTY_MILLIS: u64 = 5_000;
 /// What was gone for so long beside a running controller is not wanted any more.
 const UNWANTED_MILLIS: u64 = 60_000;
+/// So long the point that it needs is held at a time: an agent may hold none for more than eight days.
+pub(crate) const HOLD_MILLIS: u64 = 7 * 24 * 3_600_000;
+/// So long while it is not known whether anything is wrong.
+const DOUBT_HOLD_MILLIS: u64 = 3_600_000;
 
 /// What is there of a controller's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,6 +108,17 @@ impl Memory {
     /// Whether it ran when it was looked at last.
     pub(crate) fn runs(&self) -> bool {
         self.workload.is_some_and(|(workload, _)| workload == Workload::Running)
+    }
+
+    /// The point that it would be restored from, where newer ones lack what that has; and for how many
+    /// milliseconds it is to be held.
+    pub(crate) fn wanted(&self, newest: Option<Sequence>) -> Option<(Sequence, u64)> {
+        let point = self.kept.point.filter(|point| Some(*point) < newest)?;
+        match (self.runs(), self.objects) {
+            // Somebody took a few away, or they are about to fall one by one.
+            (true, Some((Objects::Held, _))) => self.fewer.map(|_| (point, DOUBT_HOLD_MILLIS)),
+            _ => Some((point, HOLD_MILLIS)),
+        }
     }
 
     /// A proved point holds so many of its objects.

@@ -13,14 +13,14 @@ use crate::rows::{PointRow, Proof, ProofState};
 /// Tag of a point in a row.
 const POINT: u32 = 4;
 
-/// Appends the row.
-pub(super) fn encode(point: &PointRow, body: &mut Vec<u8>, out: &mut Vec<u8>) {
+/// Appends the row, with the bytes that say what it needs.
+pub(super) fn encode(point: &PointRow, needs: &[u8], body: &mut Vec<u8>, out: &mut Vec<u8>) {
     body.clear();
-    put_point(point, body);
+    put_point(point, needs, body);
     put_bytes(POINT, body, out);
 }
 
-fn put_point(point: &PointRow, out: &mut Vec<u8>) {
+fn put_point(point: &PointRow, needs: &[u8], out: &mut Vec<u8>) {
     put_bytes(1, point.cluster.as_bytes(), out);
     put_number(2, point.sequence.get(), out);
     put_number(3, point.parent.get(), out);
@@ -43,6 +43,7 @@ fn put_point(point: &PointRow, out: &mut Vec<u8>) {
     put_number(18, point.stored_bytes_added, out);
     put_bytes(19, point.statement.as_ref().map_or(&[], |signature| signature.as_slice()), out);
     put_number(20, u64::from(point.generation), out);
+    put_bytes(21, needs, out);
     put_number(53, u64::from(point.lineage), out);
 }
 
@@ -89,13 +90,14 @@ fn put_number(tag: u32, number: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// The point, without what it needs, of a row exactly as [`encode`] writes it; of any other bytes `None`.
-pub(super) fn decode(row: &[u8]) -> Option<PointRow> {
+/// The point, and apart from it the bytes that say what it needs, of a row exactly as [`encode`] writes it; of
+/// any other bytes `None`.
+pub(super) fn decode(row: &[u8]) -> Option<(PointRow, &[u8])> {
     let mut row = Fields(row);
     let mut fields = Fields(row.bytes(POINT)?);
     row.end()?;
     // In the order of the tags.
-    let point = PointRow {
+    let mut point = PointRow {
         needs: OrdSet::new(),
         cluster: ClusterId::from_bytes(fields.array(1)?),
         sequence: Sequence::new(fields.number(2)?),
@@ -117,10 +119,12 @@ pub(super) fn decode(row: &[u8]) -> Option<PointRow> {
         stored_bytes_added: fields.number(18)?,
         statement: fields.array_or_none(19)?,
         generation: fields.number(20)?.try_into().ok()?,
-        lineage: fields.number(53)?.try_into().ok()?,
+        lineage: 0,
     };
+    let needs = fields.bytes(21)?;
+    point.lineage = fields.number(53)?.try_into().ok()?;
     fields.end()?;
-    Some(point)
+    Some((point, needs))
 }
 
 /// Fields that are still to be read, in the one form in which they are written: by their tags, each number
@@ -274,29 +278,30 @@ mod tests {
 
     #[test]
     fn point_rows_are_written_as_their_message_is() {
-        for point in [blank(), full()] {
+        for (point, needs) in [(blank(), &[][..]), (full(), &[0, 200, 1])] {
             let (mut body, mut written) = (vec![9], vec![1, 2]);
-            encode(&point, &mut body, &mut written);
-            let message = WireRow { row: Some(rows::put_point(&point)) };
+            encode(&point, needs, &mut body, &mut written);
+            let message = WireRow { row: Some(rows::put_point(&point, needs)) };
             assert_eq!(written[2..], prost::Message::encode_to_vec(&message), "{point:?}");
-            assert_eq!(decode(&written[2..]), Some(point));
+            assert_eq!(decode(&written[2..]), Some((point, needs)));
         }
     }
 
     /// As its message is read, if nothing in it is skipped.
-    fn the_long_way(row: &[u8]) -> Option<PointRow> {
+    fn the_long_way(row: &[u8]) -> Option<(PointRow, Vec<u8>)> {
         match exact::<WireRow>("row", row).ok()?.row? {
-            rows::Row::Point(wire) => rows::get_point(wire).ok(),
+            rows::Row::Point(wire) => Some((rows::get_point(wire.clone()).ok()?, wire.needs)),
             _ => None,
         }
     }
 
     #[test]
     fn point_rows_are_read_as_their_message_is_whatever_happened_to_them() {
+        let decode = |row: &[u8]| decode(row).map(|(point, needs)| (point, needs.to_vec()));
         let (mut rows_read, mut body) = (0, Vec::new());
-        for point in [blank(), full()] {
+        for (point, needs) in [(blank(), &[][..]), (full(), &[0, 200, 1])] {
             let mut row = Vec::new();
-            encode(&point, &mut body, &mut row);
+            encode(&point, needs, &mut body, &mut row);
             for at in 0..row.len() {
                 assert_eq!(decode(&row[..at]), None, "{at} bytes");
                 for bit in 0..8 {

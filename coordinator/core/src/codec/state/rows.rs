@@ -15,7 +15,9 @@ use super::super::wire::{
     array_or_none, id, id_or_none, ids, kind, level, nodes, present, put_ids, put_nodes,
     put_or_none, word,
 };
-use super::super::{DecodeError, audit, bucket, delayed, enrolment, erasure, keys, succession};
+use super::super::{
+    DecodeError, audit, bucket, delayed, enrolment, erasure, keys, retention, succession,
+};
 use super::joining::WireJoinToken;
 use crate::rows::{
     BundleFacts, BundleRow, Change, Cluster, Finding, FindingKey, Fleet, Freeze, Head, NodeRow,
@@ -27,7 +29,7 @@ use crate::state::State;
 pub(super) struct WireRow {
     #[prost(
         oneof = "Row",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 21, 23, 24, 26, 27, 28, 32, 40, 41, 42, 43, 44, 45, 46, 47, 53, 54, 55, 56, 110, 111, 112, 113"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 21, 23, 24, 26, 27, 28, 32, 40, 41, 42, 43, 44, 45, 46, 47, 53, 54, 55, 56, 110, 111, 112, 113, 120"
     )]
     pub(super) row: Option<Row>,
 }
@@ -106,6 +108,8 @@ pub(super) enum Row {
     FormerAuthority(succession::WireFormerAuthority),
     #[prost(message, tag = "113")]
     Moved(succession::WireMoved),
+    #[prost(message, tag = "120")]
+    Retention(retention::WireRetention),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -397,13 +401,16 @@ pub(super) struct WirePoint {
     statement: Vec<u8>,
     #[prost(uint32, tag = "20")]
     generation: u32,
+    /// See [`super::needs`].
+    #[prost(bytes = "vec", tag = "21")]
+    pub(super) needs: Vec<u8>,
     #[prost(uint32, tag = "53")]
     lineage: u32,
 }
 
 /// What [`super::point`] must write.
 #[cfg(test)]
-pub(super) fn put_point(point: &PointRow) -> Row {
+pub(super) fn put_point(point: &PointRow, needs: &[u8]) -> Row {
     Row::Point(WirePoint {
         cluster: point.cluster.put(),
         sequence: point.sequence.get(),
@@ -425,11 +432,12 @@ pub(super) fn put_point(point: &PointRow) -> Row {
         stored_bytes_added: point.stored_bytes_added,
         statement: point.statement.map(Vec::from).unwrap_or_default(),
         generation: point.generation,
+        needs: needs.to_vec(),
         lineage: point.lineage,
     })
 }
 
-/// The point without what it needs, which the caller makes from its parent.
+/// The point without what it needs.
 pub(super) fn get_point(wire: WirePoint) -> Result<PointRow, DecodeError> {
     let at = |field| At("point row", field);
     let proofs = wire.proofs.into_iter().map(|proof| WireProof::get(at("proofs"), proof));

@@ -1,0 +1,155 @@
+//! The first policy of a large fleet: how long until its points and their files are gone, and what an agent
+//! that commits meanwhile notices of it.
+
+mod history;
+mod year;
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use proto_types::{BundleId, ByteCount};
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+use super::agents::{self, BackingUp};
+use super::rates::Writer;
+use super::{CROWD, growing, points};
+use crate::figure::{Better, Figure, Report, Runs};
+use crate::progress::say;
+use crate::strongroom::{Fleet, NODES, json};
+use crate::{interrupt, process};
+pub(super) use year::measure as measure_year;
+
+/// Entries after which every coordinator has a snapshot of its state.
+const FIRST_SNAPSHOT: usize = 11_000;
+const BEFORE: Duration = Duration::from_secs(10);
+const DEADLINE: Duration = Duration::from_secs(1800);
+
+const fn figure(name: &'static str, unit: &'static str, peer_name: &'static str) -> Figure {
+    let note = "2,000 clusters of 200 points, one a day, every tenth with two files of its own; a policy \
+                of 7 days, 4 weeks and 3 months begins to count; one agent commits all the time";
+    Figure { name, unit, better: Better::Less, target: None, peer_name, how: "", note }
+}
+
+/// Measures and reports.
+pub(super) fn measure(
+    runtime: &Runtime,
+    fleet: &mut Fleet,
+    directory: &Path,
+    report: &mut Report,
+) -> Result<()> {
+    for number in 0..CROWD {
+        runtime.block_on(BackingUp::start(fleet, number, None))?;
+    }
+    runtime.block_on(points::load(fleet, FIRST_SNAPSHOT))?;
+    let found = growing::stopped(fleet, directory)?;
+    say("making 2,000 clusters of 200 points");
+    let made = history::make(found.state.fleet().context("no fleet")?)?;
+    let copies = directory.join("copies");
+    for at in 0..NODES {
+        std::fs::remove_dir_all(fleet.data_dir(at).join("audit"))?;
+        std::fs::create_dir(fleet.data_dir(at).join("audit"))?;
+        for (id, bytes) in &made.files {
+            write_bundle(&fleet.data_dir(at), id, bytes)?;
+        }
+        for (id, bytes) in made.files.iter().filter(|(id, _)| made.going.contains(id)) {
+            write_bundle(&copies.join(at.to_string()), id, bytes)?;
+        }
+    }
+    growing::plant(fleet, &made.state, &[], &found.summary.meta, made.index)?;
+    runtime.block_on(agents::enrol(fleet, CROWD..CROWD + 1))?;
+    let mut agent = runtime.block_on(BackingUp::start(fleet, CROWD, None))?;
+    rustix::fs::sync();
+    let began = Instant::now();
+    let before = runtime.block_on(commit_until(&mut agent, || began.elapsed() > BEFORE))?;
+
+    let verb =
+        |words: &[&str]| process::run(fleet.operator().args(["--output", "json"]).args(words));
+    let act = made.act.to_string();
+    let shown = verb(&["pending", "show", &act])?;
+    let going = json(&shown)?.get("points_going").and_then(Value::as_u64).context("no points")?;
+    say(&format!("{going} points go, and {} files on each disk", made.going.len()));
+    verb(&["pending", "approve", &act])?;
+    let began = Instant::now();
+    let (meanwhile, gone) = std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| wait_until_gone(fleet, &made, began));
+        let meanwhile = runtime.block_on(commit_until(&mut agent, || waiting.is_finished()));
+        (meanwhile, waiting.join())
+    });
+    let (meanwhile, (points_gone, files_gone)) = (meanwhile?, gone.ok().context("panicked")??);
+    say(&format!("coordinators hold {}", ByteCount::new(fleet.peak_resident_bytes()?)));
+    let began = Instant::now();
+    process::run(std::process::Command::new("find").arg(&copies).args(["-type", "f", "-delete"]))?;
+    rustix::fs::sync();
+    let bare = began.elapsed();
+
+    let one = |ours: f64, peer: f64| Runs { ours: vec![ours], peer: vec![peer] };
+    let seconds = |ours: Duration, peer: Duration| one(ours.as_secs_f64(), peer.as_secs_f64());
+    let minute = Duration::from_secs(60);
+    report.add(figure("retention_shown", "s", "limit"), &seconds(shown.wall, minute / 6))?;
+    report.add(figure("retention_points_gone", "s", "limit"), &seconds(points_gone, minute))?;
+    report.add(figure("retention_files_gone", "s", "find -delete"), &seconds(files_gone, bare))?;
+    let rate = figure("retention_commits_meanwhile", "per second", "before");
+    report.add(Figure { better: Better::More, ..rate }, &one(meanwhile.0, before.0))?;
+    let wait = figure("retention_longest_commit_meanwhile", "s", "before");
+    report.add(wait, &seconds(meanwhile.1, before.1))
+}
+
+fn write_bundle(data: &Path, id: &BundleId, bytes: &[u8]) -> Result<()> {
+    let path = bundle_path(data, id);
+    std::fs::create_dir_all(path.parent().context("a bundle is in a directory")?)?;
+    Ok(std::fs::write(path, bytes)?)
+}
+
+fn bundle_path(data: &Path, id: &BundleId) -> std::path::PathBuf {
+    let name = id.to_string();
+    data.join("bundles").join(&name[..2]).join(&name[2..4]).join(&name)
+}
+
+/// Commits a second, and the longest that one took.
+async fn commit_until(
+    agent: &mut BackingUp,
+    is_over: impl Fn() -> bool,
+) -> Result<(f64, Duration)> {
+    let (began, mut commits, mut longest) = (Instant::now(), 0_u32, Duration::ZERO);
+    while !is_over() {
+        interrupt::check()?;
+        let one = Instant::now();
+        agent.write().await?;
+        (commits, longest) = (commits + 1, longest.max(one.elapsed()));
+    }
+    Ok((f64::from(commits) / began.elapsed().as_secs_f64(), longest))
+}
+
+/// How long until the last of the points is gone, and the last of their files.
+fn wait_until_gone(
+    fleet: &Fleet,
+    made: &history::Made,
+    began: Instant,
+) -> Result<(Duration, Duration)> {
+    let rest = Duration::from_secs(1);
+    // The leader takes the clusters in the order of their ids.
+    let last = made.state.clusters().last().context("no clusters")?;
+    process::until("the end of the points", DEADLINE, || {
+        process::pause(rest)?;
+        let asked = ["--output", "json", "policy", "show", "--cluster", &last.name];
+        let shown = json(&process::run(fleet.operator().args(asked))?)?;
+        let points = shown.pointer("/cluster/points").and_then(Value::as_u64);
+        Ok(points.filter(|points| *points < history::POINTS))
+    })?;
+    let points_gone = began.elapsed();
+    for at in 0..NODES {
+        let mut left: Vec<_> =
+            made.going.iter().map(|id| bundle_path(&fleet.data_dir(at), id)).collect();
+        process::until("the end of the files", DEADLINE, || {
+            while left.pop_if(|path| !path.exists()).is_some() {}
+            Ok(left.is_empty().then_some(()))
+        })?;
+    }
+    let files_gone = began.elapsed();
+    let mut staying = made.files.iter().filter(|(id, _)| !made.going.contains(id));
+    let is_there = |id| (0..NODES).all(|at| bundle_path(&fleet.data_dir(at), id).exists());
+    ensure!(staying.all(|(id, _)| is_there(id)), "a file is gone that a point needs");
+    Ok((points_gone, files_gone))
+}

@@ -1,0 +1,87 @@
+//! A year of one cluster in short. A real agent makes the points, as fast as it can; then they count as an
+//! hour apart, the rules say which of them the default policy keeps, and their files are measured.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use coordinator::policy_file::{DEFAULT, PolicyFile};
+use coordinator_core::{Candidate, PointRow, stay};
+use proto_types::LogTime;
+use tokio::runtime::Runtime;
+
+use super::super::agents::{self, BackingUp};
+use super::super::growing;
+use super::super::rates::Writer;
+use super::bundle_path;
+use crate::figure::{Better, Figure, Report, Runs};
+use crate::progress::say;
+use crate::strongroom::Fleet;
+use crate::{data, interrupt};
+
+const POINTS: u32 = 365 * 24;
+const FILES: usize = 500;
+/// With each point.
+const CHANGED: usize = 3;
+const HOUR_MS: u64 = 3_600_000;
+
+/// Measures and reports; the fleet is stopped afterwards.
+pub(in crate::fleet) fn measure(
+    runtime: &Runtime,
+    fleet: &mut Fleet,
+    directory: &Path,
+    report: &mut Report,
+) -> Result<()> {
+    say(&format!("making {POINTS} points"));
+    let source = fleet.agent_directory(&agents::name(0)).join("source");
+    let write = |number: usize, round: u32| {
+        std::fs::write(
+            source.join(format!("{number}.yaml")),
+            data::small_text(number, round.into()),
+        )
+    };
+    (0..FILES).try_for_each(|number| write(number, 0))?;
+    let mut agent = runtime.block_on(BackingUp::start(fleet, 0, None))?.changing(false);
+    let mut random = fastrand::Rng::with_seed(1);
+    for round in 1..POINTS {
+        interrupt::check()?;
+        (0..CHANGED).try_for_each(|_| write(random.usize(..FILES), round))?;
+        runtime.block_on(agent.write())?;
+    }
+    fleet.wait_whole()?;
+    let state = growing::stopped(fleet, directory)?.state;
+    let cluster = state.cluster_named(&agents::name(0)).context("the cluster has gone")?;
+    let points: Vec<&PointRow> = state.points(&cluster.id).collect();
+    let first = state.log_time().as_millis() - u64::from(POINTS) * HOUR_MS;
+    let times = (0..).map(|hour| LogTime::from_millis(first + hour * HOUR_MS));
+    let year =
+        points.iter().zip(times).map(|(p, committed)| Candidate { committed, proofs: &p.proofs });
+    let policies = PolicyFile::parse("default", DEFAULT)?.policies;
+    let mut kept = BTreeSet::new();
+    let keep = policies.list.first().context("the default has a policy")?.keep;
+    stay(&year.collect::<Vec<_>>(), keep, &policies.zone, &mut |at, _| _ = kept.insert(at));
+    let taken = |places: &mut dyn Iterator<Item = usize>| {
+        let needed: BTreeSet<_> = places.flat_map(|at| &points[at].needs).collect();
+        let blocks = |id| Ok(bundle_path(&fleet.data_dir(0), id).metadata()?.blocks());
+        let blocks = needed.iter().map(|id| blocks(id)).sum::<Result<u64>>()?;
+        anyhow::Ok((
+            f64::from(u32::try_from(blocks)?) / 2048.0,
+            f64::from(u32::try_from(needed.len())?),
+        ))
+    };
+    let (with, without) = (taken(&mut kept.iter().copied())?, taken(&mut (0..points.len()))?);
+    let counts = (f64::from(u32::try_from(kept.len())?), f64::from(POINTS));
+    for (name, unit, (ours, peer)) in [
+        ("year_points", "points", counts),
+        ("year_disk", "MiB", (with.0, without.0)),
+        ("year_files", "files", (with.1, without.1)),
+    ] {
+        let note = "8,760 points of 500 files of 1 to 4 KiB, three of which change each time, counted as \
+                    an hour apart; what the default policy keeps of them on one coordinator's disk, in blocks";
+        let (better, peer_name) = (Better::Less, "no policy");
+        let figure = Figure { name, unit, better, target: None, peer_name, how: "", note };
+        report.add(figure, &Runs { ours: vec![ours], peer: vec![peer] })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,69 @@
+//! `strongroom cluster label`: labels decide which policies name a cluster.
+
+use std::collections::BTreeMap;
+
+use agent::shown::plain;
+use clap::Args;
+use proto::v1;
+use proto::v1::judge_points_request::Change;
+use proto::v1::policies_client::PoliciesClient;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::operator;
+use crate::verbs::policy::{Detail, judge};
+use crate::views::policy::{ChangeView, VerdictsView, labels_text};
+
+/// Arguments of `cluster label`.
+#[derive(Debug, Args)]
+pub struct LabelArgs {
+    /// The cluster
+    pub name: String,
+    /// KEY=VALUE sets a label, KEY- removes it; all others stay
+    #[arg(value_name = "KEY=VALUE|KEY-", required = true)]
+    pub labels: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct View {
+    cluster: String,
+    /// Once the change counts.
+    labels: BTreeMap<String, String>,
+    #[serde(flatten)]
+    change: ChangeView,
+    /// Of a change that waits.
+    diff: Option<VerdictsView>,
+}
+
+pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
+    let (mut set, mut remove) = (Vec::new(), Vec::new());
+    for text in &arguments.labels {
+        match text.trim().strip_suffix('-').filter(|key| !key.is_empty() && !key.contains('=')) {
+            Some(key) => remove.push(key.to_owned()),
+            None => set.push(super::label(text).map_err(|why| CliError::usage(why + ", or KEY-"))?),
+        }
+    }
+    let set = super::labels(set)?.into_iter().collect();
+    let (_, client) = operator::connect(context)?;
+    let (write_id, cluster_name) = (Some(client.next_write_id()), arguments.name.clone());
+    let request = v1::LabelClusterRequest { write_id, cluster_name, set, remove };
+    let answer = client
+        .call("changing the labels", |channel| {
+            let request = request.clone();
+            async move { PoliciesClient::new(channel).label_cluster(request).await }
+        })
+        .await?;
+    let change = ChangeView::from(answer.change.unwrap_or_default());
+    let diff = match change.act {
+        Some(act) => Some(judge(&client, Some(Change::Act(act)), &Detail::default(), false).await?),
+        None => None,
+    };
+    let labels = answer.labels.into_iter().collect();
+    context.screen.show(&View { cluster: arguments.name, labels, change, diff }, |view| {
+        let zone = context.now.time_zone();
+        let diff = view.diff.as_ref().map(|diff| diff.describe(zone) + "\n").unwrap_or_default();
+        let what = format!("{} with {}", plain(&view.cluster), labels_text(&view.labels));
+        diff + &view.change.describe(&what, zone)
+    })
+}

@@ -1,0 +1,34 @@
+//! A policy file from the disk, or the default.
+
+use std::io::Read;
+use std::path::Path;
+
+use agent::shown;
+use coordinator::policy_file::{BYTES_MAX, DEFAULT, PolicyFile};
+use proto::v1;
+use proto_types::{Code, file_text};
+
+use crate::error::{CliError, Result};
+
+/// The file as it is sent, and what it says.
+pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let text = if path.as_os_str() == "default" { DEFAULT.to_owned() } else { text(path)? };
+    let file = PolicyFile::parse(&name, &text)?;
+    Ok((v1::PolicyFile { name, text }, file))
+}
+
+fn text(path: &Path) -> Result<String> {
+    let refused = |why| CliError::new(Code::InvalidConfig, format!("{} {why}", shown::path(path)));
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+        .map_err(|error| CliError::io("read", path, &error))?;
+    if bytes.len() > BYTES_MAX {
+        return Err(refused(format!(
+            "is longer than the {} KiB of a policy file",
+            BYTES_MAX >> 10
+        )));
+    }
+    file_text(&bytes).ok_or_else(|| refused("is no text: save it as UTF-8".to_owned()))
+}

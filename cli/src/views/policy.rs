@@ -1,0 +1,183 @@
+//! Policies, and what a change of them or of labels comes to.
+
+mod verdicts;
+
+use std::collections::BTreeMap;
+
+use agent::shown::plain;
+use coordinator::policy_file::{Keep, Rule};
+use jiff::tz::TimeZone;
+use proto::v1;
+use proto_types::{LogTime, count};
+use serde::Serialize;
+
+use crate::output::Rows;
+use crate::when;
+pub(crate) use verdicts::{ClusterVerdictView, VerdictsView};
+
+/// One rule of a policy.
+#[derive(Debug, Clone, Serialize)]
+struct RuleView {
+    rule: String,
+    /// Of `within`: seconds.
+    number: u64,
+    policy: String,
+    line: u32,
+}
+
+impl From<v1::KeepRule> for RuleView {
+    fn from(rule: v1::KeepRule) -> Self {
+        Self { rule: rule.rule, number: rule.number, policy: rule.policy, line: rule.line }
+    }
+}
+
+impl RuleView {
+    fn known(&self) -> Option<Rule> {
+        Rule::ALL.into_iter().find(|rule| rule.as_str() == self.rule)
+    }
+
+    /// Its number as a file has it.
+    fn shown(&self) -> String {
+        self.known().map_or(self.number.to_string(), |rule| rule.show(self.number))
+    }
+}
+
+/// Rules as a file has them, without the braces.
+fn rules_text<'a>(rules: impl Iterator<Item = &'a RuleView>) -> String {
+    let all: Vec<_> = rules.map(|rule| format!("{}: {}", rule.rule, rule.shown())).collect();
+    if all.is_empty() { "everything".to_owned() } else { all.join(", ") }
+}
+
+pub(crate) fn labels_text(labels: &BTreeMap<String, String>) -> String {
+    let all: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    if all.is_empty() { "no labels".to_owned() } else { plain(&all.join(" ")).to_string() }
+}
+
+#[derive(Debug, Serialize)]
+struct TermView {
+    key: String,
+    values: Vec<String>,
+    negated: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct PolicyView {
+    name: String,
+    selector: Vec<TermView>,
+    /// How many it names now.
+    clusters: u64,
+    keep: Vec<RuleView>,
+    points_most: u64,
+}
+
+/// All policies of one file.
+#[derive(Debug, Serialize)]
+pub(crate) struct SetView {
+    pub(crate) file: String,
+    time_zone: String,
+    policies: Vec<PolicyView>,
+    unnamed_clusters: u64,
+}
+
+impl From<v1::PolicySet> for SetView {
+    fn from(set: v1::PolicySet) -> Self {
+        let policy = |policy: v1::Policy| {
+            let term =
+                |t: v1::LabelTerm| TermView { key: t.key, values: t.values, negated: t.negated };
+            let keep: Vec<RuleView> = policy.keep.into_iter().map(RuleView::from).collect();
+            let known = keep.iter().filter_map(|rule| Some((rule.known()?, rule.number)));
+            let sum = known.fold(Keep::default(), |keep, (rule, number)| keep.with(rule, number));
+            PolicyView {
+                name: policy.name,
+                selector: policy.selector.into_iter().map(term).collect(),
+                clusters: policy.clusters,
+                keep,
+                points_most: sum.points_most(),
+            }
+        };
+        Self {
+            file: set.file,
+            time_zone: set.time_zone,
+            policies: set.policies.into_iter().map(policy).collect(),
+            unnamed_clusters: set.unnamed_clusters,
+        }
+    }
+}
+
+impl SetView {
+    pub(crate) fn describe(&self) -> String {
+        if self.policies.is_empty() {
+            return "no policy: every point of every cluster is kept\n".to_owned();
+        }
+        let mut rows = Rows::new(&["POLICY", "FOR", "CLUSTERS", "KEEP", "POINTS AT MOST"]);
+        for policy in &self.policies {
+            let term = |term: &TermView| {
+                let is = if term.negated { "!=" } else { "=" };
+                format!("{}{is}{}", term.key, term.values.join("|"))
+            };
+            let terms: Vec<_> = policy.selector.iter().map(term).collect();
+            rows.push([
+                policy.name.clone(),
+                if terms.is_empty() { "all".to_owned() } else { terms.join(" ") },
+                policy.clusters.to_string(),
+                rules_text(policy.keep.iter()),
+                policy.points_most.to_string(),
+            ]);
+        }
+        let unnamed = match self.unnamed_clusters {
+            0 => String::new(),
+            clusters => {
+                format!("; no policy names {}: all is kept there", count(clusters, "cluster"))
+            }
+        };
+        format!("{}days are those of {}{unnamed}\n", rows.render(), self.time_zone)
+    }
+}
+
+/// What became of a change.
+#[derive(Debug, Serialize)]
+pub(crate) struct ChangeView {
+    /// Else it waits.
+    counts: bool,
+    pub(crate) act: Option<u64>,
+    /// Absent while the act needs an approval.
+    due: Option<String>,
+    #[serde(skip)]
+    due_ms: u64,
+    withdrawn_act: Option<u64>,
+}
+
+impl From<v1::RetentionChange> for ChangeView {
+    fn from(change: v1::RetentionChange) -> Self {
+        let some = |number| Some(number).filter(|number| *number != 0);
+        Self {
+            counts: change.act == 0,
+            act: some(change.act),
+            due: some(change.due_ms).map(super::time),
+            due_ms: change.due_ms,
+            withdrawn_act: some(change.withdrawn_act),
+        }
+    }
+}
+
+impl ChangeView {
+    pub(crate) fn describe(&self, what: &str, zone: &TimeZone) -> String {
+        let withdrawn =
+            self.withdrawn_act.map(|act| format!("withdrawn    act {act}, which waited\n"));
+        let withdrawn = withdrawn.unwrap_or_default();
+        let Some(act) = self.act else { return format!("{withdrawn}counts now   {what}\n") };
+        let then = match self.due_ms {
+            0 => {
+                format!("another admin says `strongroom pending approve {act}`, and then it waits")
+            }
+            due => format!(
+                "it counts from {}, unless somebody says `strongroom pending cancel {act}`",
+                when::local(LogTime::from_millis(due), zone)
+            ),
+        };
+        format!(
+            "{withdrawn}requested    act {act}: {what}\nIt keeps less, so nothing goes by it yet: \
+             {then}.\nWhere it keeps more, that counts already.\n"
+        )
+    }
+}

@@ -1,0 +1,244 @@
+//! Which points of which clusters stay, and which go.
+
+use std::collections::BTreeMap;
+
+use jiff::tz::TimeZone;
+use proto::v1;
+use proto_types::{LogTime, count};
+use serde::Serialize;
+
+use super::{RuleView, labels_text, rules_text};
+use crate::output::Rows;
+use crate::views::{size, time};
+use crate::when;
+
+/// Runs of points in a cell of a table.
+const RUNS_SHOWN: usize = 12;
+
+/// What a cluster is promised.
+#[derive(Debug, Serialize)]
+struct PromiseView {
+    labels: BTreeMap<String, String>,
+    /// Absent, like the next two, where no policy names it: it keeps everything.
+    time_zone: Option<String>,
+    keep: Option<BTreeMap<String, u64>>,
+    points_most: Option<u64>,
+    /// Of all policies that name it; of each rule the first counts.
+    rules: Vec<RuleView>,
+}
+
+impl From<v1::Promise> for PromiseView {
+    fn from(promise: v1::Promise) -> Self {
+        let is_named = !promise.rules.is_empty();
+        let keep = promise.rules.iter().rev().map(|rule| (rule.rule.clone(), rule.number));
+        Self {
+            labels: promise.labels.into_iter().collect(),
+            time_zone: is_named.then_some(promise.time_zone),
+            keep: is_named.then(|| keep.collect()),
+            points_most: is_named.then_some(promise.points_most),
+            rules: promise.rules.into_iter().map(RuleView::from).collect(),
+        }
+    }
+}
+
+impl PromiseView {
+    /// Of each rule the line that counts, and those that it won over.
+    fn lines(&self) -> impl Iterator<Item = (&RuleView, &[RuleView])> {
+        self.rules.chunk_by(|a, b| a.rule == b.rule).filter_map(<[RuleView]>::split_first)
+    }
+
+    fn text(&self) -> String {
+        rules_text(self.lines().map(|(rule, _)| rule))
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct PointVerdictView {
+    sequence: u64,
+    committed: String,
+    committed_ms: u64,
+    stays: bool,
+    reasons: Vec<String>,
+}
+
+/// One cluster.
+#[derive(Debug, Serialize)]
+pub(crate) struct ClusterVerdictView {
+    cluster: String,
+    now: PromiseView,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    then: Option<PromiseView>,
+    keeps_less: bool,
+    points: u64,
+    points_going: u64,
+    /// The first and the last number of each run.
+    going: Vec<[u64; 2]>,
+    bundles_freed: u64,
+    bytes_freed: u64,
+    /// Newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    verdicts: Vec<PointVerdictView>,
+}
+
+impl ClusterVerdictView {
+    fn going_text(&self) -> String {
+        let run = |[first, last]: &[u64; 2]| match first == last {
+            true => first.to_string(),
+            false => format!("{first}-{last}"),
+        };
+        let mut runs: Vec<String> = self.going.iter().take(RUNS_SHOWN).map(run).collect();
+        runs.extend((self.going.len() > RUNS_SHOWN).then(|| "and more".to_owned()));
+        if runs.is_empty() { "-".to_owned() } else { runs.join(" ") }
+    }
+
+    /// What changes of the rules, as `daily: 14 -> 7`; `None`: nothing.
+    fn change_text(&self) -> Option<String> {
+        let (now, then) = (&self.now, self.then.as_ref()?);
+        if now.rules.is_empty() != then.rules.is_empty() {
+            return Some(format!("{} -> {}", now.text(), then.text()));
+        }
+        let shown = |promise: &PromiseView, name: &str| {
+            let rule = promise.rules.iter().find(|rule| rule.rule == name);
+            rule.map_or("0".to_owned(), RuleView::shown)
+        };
+        let mut names: Vec<&str> = then.lines().map(|(rule, _)| &*rule.rule).collect();
+        names.extend(now.lines().map(|(rule, _)| &*rule.rule).filter(|n| shown(then, n) == "0"));
+        let rules = names.into_iter().map(|name| (name, shown(now, name), shown(then, name)));
+        let zones = now.time_zone.clone().zip(then.time_zone.clone());
+        let all = rules.chain(zones.map(|(now, then)| ("time_zone", now, then)));
+        let changed = all.filter(|(_, now, then)| now != then);
+        let changed: Vec<_> = changed.map(|(name, a, b)| format!("{name}: {a} -> {b}")).collect();
+        (!changed.is_empty()).then(|| changed.join(", "))
+    }
+
+    fn point_rows(&self, zone: &TimeZone) -> String {
+        let mut rows = Rows::new(&["POINT", "COMMITTED", "VERDICT", "WHY"]);
+        for point in &self.verdicts {
+            rows.push([
+                format!("{}@{}", self.cluster, point.sequence),
+                when::local(LogTime::from_millis(point.committed_ms), zone),
+                if point.stays { "stays" } else { "goes" }.to_owned(),
+                point.reasons.join("; "),
+            ]);
+        }
+        if rows.is_empty() { String::new() } else { rows.render() }
+    }
+
+    /// Each line that counts for it, with where it comes from.
+    pub(crate) fn sources(&self, file: &str, zone: &TimeZone) -> String {
+        let head = format!("{} with {}", self.cluster, labels_text(&self.now.labels));
+        let (points, all) = (self.point_rows(zone), count(self.points, "point"));
+        let Some((name, most)) = self.now.time_zone.as_ref().zip(self.now.points_most) else {
+            return format!("{head}: no policy names it, so it keeps everything: {all}\n{points}");
+        };
+        let mut rows = Rows::new(&["KEEP", "POLICY", "FROM", "WINS OVER"]);
+        for (rule, others) in self.now.lines() {
+            let lost =
+                |it: &RuleView| format!("{} of {} (line {})", it.shown(), it.policy, it.line);
+            let others: Vec<String> = others.iter().map(lost).collect();
+            rows.push([
+                format!("{}: {}", rule.rule, rule.shown()),
+                rule.policy.clone(),
+                format!("{file} line {}", rule.line),
+                if others.is_empty() { "-".to_owned() } else { others.join(", ") },
+            ]);
+        }
+        let going = match self.points_going {
+            0 => String::new(),
+            _ => format!("; about to go: {}", self.going_text()),
+        };
+        format!(
+            "{head}, days in {name}\n{}{all}, and {most} at most beside those that always stay{going}\n\
+             {points}",
+            rows.render()
+        )
+    }
+}
+
+/// All clusters that were asked for.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct VerdictsView {
+    /// Whether the change has to wait because of one of these clusters.
+    pub(crate) keeps_less: bool,
+    frozen: bool,
+    pub(crate) points_going: u64,
+    bundles_freed: u64,
+    bytes_freed: u64,
+    pub(crate) clusters: Vec<ClusterVerdictView>,
+}
+
+impl VerdictsView {
+    /// Takes in the next message of the answer.
+    pub(crate) fn add(&mut self, message: v1::JudgePointsResponse) {
+        self.frozen |= message.frozen;
+        if let Some(verdict) = message.cluster {
+            self.keeps_less |= verdict.keeps_less;
+            self.points_going += verdict.points_going;
+            self.bundles_freed += verdict.bundles_freed;
+            self.bytes_freed += verdict.bytes_freed;
+            self.clusters.push(ClusterVerdictView {
+                cluster: verdict.cluster,
+                now: verdict.now.unwrap_or_default().into(),
+                then: verdict.then.map(PromiseView::from),
+                keeps_less: verdict.keeps_less,
+                points: verdict.points,
+                points_going: verdict.points_going,
+                going: verdict.going.iter().map(|run| [run.first, run.last]).collect(),
+                bundles_freed: verdict.bundles_freed,
+                bytes_freed: verdict.bytes_freed,
+                verdicts: Vec::new(),
+            });
+        }
+        let Some(cluster) = self.clusters.last_mut() else { return };
+        cluster.verdicts.extend(message.points.into_iter().map(|point| PointVerdictView {
+            sequence: point.sequence,
+            committed: time(point.committed_ms),
+            committed_ms: point.committed_ms,
+            stays: point.stays,
+            reasons: point.reasons,
+        }));
+    }
+
+    /// The clusters for which something changes, and the sum.
+    pub(crate) fn describe(&self, zone: &TimeZone) -> String {
+        let mut rows = Rows::new(&["CLUSTER", "KEEP", "POINTS", "WOULD GO", "WHICH", "FREES"]);
+        let mut points = String::new();
+        for cluster in &self.clusters {
+            let change = cluster.change_text();
+            // By a change that waits beside this one, or by the rules of a zone that are others now.
+            let change = change.or_else(|| cluster.keeps_less.then(|| "may keep less".to_owned()));
+            if change.is_some() || cluster.points_going > 0 {
+                rows.push([
+                    cluster.cluster.clone(),
+                    change.unwrap_or_else(|| "as before".to_owned()),
+                    cluster.points.to_string(),
+                    cluster.points_going.to_string(),
+                    cluster.going_text(),
+                    size(cluster.bytes_freed),
+                ]);
+            }
+            points += &cluster.point_rows(zone);
+        }
+        let mut text = match rows.is_empty() {
+            true => {
+                format!("nothing changes for {}\n", count(self.clusters.len() as u64, "cluster"))
+            }
+            false => rows.render(),
+        };
+        text += &points;
+        text += &match self.points_going {
+            0 => "no point would go today\n".to_owned(),
+            going => format!(
+                "{} would go today, with {} in {}{}\n",
+                count(going, "point"),
+                size(self.bytes_freed),
+                count(self.bundles_freed, "bundle"),
+                if points.is_empty() { "; `--cluster NAME --points` says why" } else { "" }
+            ),
+        };
+        if self.frozen {
+            text += "time is frozen: nothing goes before `strongroom fleet confirm-time`\n";
+        }
+        text
+    }
+}

@@ -1,0 +1,187 @@
+//! What is encoded of policies, labels and removals, in requests and in the state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use prost::Message;
+use proto_types::{LogTime, Sequence};
+
+use super::DecodeError;
+use super::wire::{At, WireId, id};
+use crate::retention::{
+    InForce, Keep, Policies, Policy, RemovePoints, Retention, Rule, Run, Selector, SetLabels, Term,
+    Zone,
+};
+
+const WHAT: &str = "policy";
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WirePolicies {
+    #[prost(string, tag = "1")]
+    file: String,
+    #[prost(string, tag = "2")]
+    zone: String,
+    /// The second from which each offset counts.
+    #[prost(sint64, repeated, tag = "3")]
+    changes: Vec<i64>,
+    #[prost(sint32, repeated, tag = "4")]
+    offsets: Vec<i32>,
+    #[prost(message, repeated, tag = "5")]
+    list: Vec<WirePolicy>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WirePolicy {
+    #[prost(string, tag = "1")]
+    name: String,
+    /// By key.
+    #[prost(message, repeated, tag = "2")]
+    terms: Vec<WireTerm>,
+    /// Last, within in seconds, hourly, daily, weekly, monthly, yearly.
+    #[prost(uint64, repeated, tag = "3")]
+    keep: Vec<u64>,
+    /// Of each of these.
+    #[prost(uint32, repeated, tag = "4")]
+    lines: Vec<u32>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WireTerm {
+    #[prost(string, tag = "1")]
+    key: String,
+    /// Ascending.
+    #[prost(string, repeated, tag = "2")]
+    values: Vec<String>,
+    #[prost(bool, tag = "3")]
+    is_negated: bool,
+}
+
+pub(super) fn put_policies(policies: &Policies) -> WirePolicies {
+    let term = |(key, term): (&String, &Term)| WireTerm {
+        key: key.clone(),
+        values: term.values.iter().cloned().collect(),
+        is_negated: term.is_negated,
+    };
+    let policy = |policy: &Policy| WirePolicy {
+        name: policy.name.clone(),
+        terms: policy.clusters.0.iter().map(term).collect(),
+        keep: Rule::ALL.map(|rule| policy.keep.get(rule)).to_vec(),
+        lines: policy.lines.to_vec(),
+    };
+    let (changes, offsets) = policies.zone.offsets().iter().copied().unzip();
+    WirePolicies {
+        file: policies.file.clone(),
+        zone: policies.zone.name().to_owned(),
+        changes,
+        offsets,
+        list: policies.list.iter().map(policy).collect(),
+    }
+}
+
+pub(super) fn get_policies(wire: &WirePolicies) -> Result<Arc<Policies>, DecodeError> {
+    let term = |wire: &WireTerm| {
+        let values = wire.values.iter().cloned().collect();
+        (wire.key.clone(), Term { values, is_negated: wire.is_negated })
+    };
+    let policy = |wire: &WirePolicy| {
+        let numbers = Rule::ALL.into_iter().zip(&wire.keep);
+        Some(Policy {
+            name: wire.name.clone(),
+            clusters: Selector(wire.terms.iter().map(term).collect()),
+            keep: numbers.fold(Keep::default(), |keep, (rule, number)| keep.with(rule, *number)),
+            lines: wire.lines.as_slice().try_into().ok()?,
+        })
+    };
+    let read = || {
+        let offsets = wire.changes.iter().copied().zip(wire.offsets.iter().copied()).collect();
+        let zone = Zone::stored(wire.zone.clone(), offsets)?;
+        let list = wire.list.iter().map(policy).collect::<Option<_>>()?;
+        Some(Policies { file: wire.file.clone(), zone, list })
+    };
+    // Nothing of it is passed over, or in another order.
+    let policies = read().filter(|policies| put_policies(policies) == *wire);
+    policies.map(Arc::new).ok_or_else(|| At(WHAT, "policies").invalid())
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireLabels {
+    #[prost(bytes = "vec", tag = "1")]
+    cluster: Vec<u8>,
+    #[prost(btree_map = "string, string", tag = "2")]
+    set: BTreeMap<String, String>,
+    /// Ascending.
+    #[prost(string, repeated, tag = "3")]
+    remove: Vec<String>,
+}
+
+pub(super) fn put_labels(command: &SetLabels) -> WireLabels {
+    let remove = command.remove.iter().cloned().collect();
+    WireLabels { cluster: command.cluster.put(), set: command.set.clone(), remove }
+}
+
+pub(super) fn get_labels(wire: WireLabels) -> Result<SetLabels, DecodeError> {
+    if !wire.remove.is_sorted_by(|a, b| a < b) {
+        return Err(At("log entry", "remove").invalid());
+    }
+    let cluster = id(At("log entry", "cluster"), &wire.cluster)?;
+    Ok(SetLabels { cluster, set: wire.set, remove: wire.remove.into_iter().collect() })
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireRemove {
+    #[prost(bytes = "vec", tag = "1")]
+    cluster: Vec<u8>,
+    /// The first and the last number of each.
+    #[prost(uint64, repeated, tag = "2")]
+    runs: Vec<u64>,
+}
+
+pub(super) fn put_remove(command: &RemovePoints) -> WireRemove {
+    let runs = command.runs.iter().flat_map(|run| [run.first.get(), run.last.get()]).collect();
+    WireRemove { cluster: command.cluster.put(), runs }
+}
+
+pub(super) fn get_remove(wire: &WireRemove) -> Result<RemovePoints, DecodeError> {
+    let (runs, []) = wire.runs.as_chunks() else { return Err(At("log entry", "runs").invalid()) };
+    let run =
+        |[first, last]: &[u64; 2]| Run { first: Sequence::new(*first), last: Sequence::new(*last) };
+    let cluster = id(At("log entry", "cluster"), &wire.cluster)?;
+    Ok(RemovePoints { cluster, runs: runs.iter().map(run).collect() })
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct WireRetention {
+    #[prost(message, optional, tag = "1")]
+    policies: Option<WirePolicies>,
+    #[prost(string, tag = "2")]
+    by: String,
+    #[prost(uint64, tag = "3")]
+    since_ms: u64,
+    #[prost(uint64, tag = "4")]
+    demoted_ms: u64,
+    #[prost(bool, tag = "5")]
+    knows_founder: bool,
+}
+
+pub(super) fn put_row(row: &Retention) -> WireRetention {
+    let in_force = row.in_force.as_ref();
+    WireRetention {
+        policies: in_force.map(|in_force| put_policies(&in_force.policies)),
+        by: in_force.map(|in_force| in_force.by.clone()).unwrap_or_default(),
+        since_ms: in_force.map_or(0, |in_force| in_force.since.as_millis()),
+        demoted_ms: row.demoted.as_millis(),
+        knows_founder: row.knows_founder,
+    }
+}
+
+pub(super) fn get_row(wire: &WireRetention) -> Result<Retention, DecodeError> {
+    let policies = wire.policies.as_ref().map(get_policies).transpose()?;
+    let since = LogTime::from_millis(wire.since_ms);
+    let row = Retention {
+        in_force: policies.map(|policies| InForce { policies, by: wire.by.clone(), since }),
+        demoted: LogTime::from_millis(wire.demoted_ms),
+        knows_founder: wire.knows_founder,
+    };
+    let is_written = row != Retention::default() && put_row(&row) == *wire;
+    if is_written { Ok(row) } else { Err(At(WHAT, "row").invalid()) }
+}

@@ -1,0 +1,156 @@
+//! What a point needs, as its row says it: every bundle, so that the row stands alone and any other may
+//! go. A bundle is named by its place among the bundle rows, which takes a tenth of its id: each place as
+//! the distance from the one before, in a varint.
+//!
+//! Below [`crate::RETENTION_LEVEL`] a row says only what its commit added and dropped, and needs its
+//! parent's.
+
+use imbl::OrdSet;
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
+use proto_types::BundleId;
+
+use super::super::DecodeError;
+use super::contradiction;
+use crate::rows::PointRow;
+use crate::state::State;
+
+/// Writes what points need. Neighbours need nearly the same, so it starts from the last one.
+pub(super) struct NeedsWriter<'a> {
+    /// All bundles, as their rows follow each other.
+    table: Vec<&'a BundleId>,
+    last: OrdSet<BundleId>,
+    places: Vec<usize>,
+    bytes: Vec<u8>,
+}
+
+impl<'a> NeedsWriter<'a> {
+    pub(super) fn new(state: &'a State) -> Self {
+        let table = state.bundles.keys().collect();
+        Self { table, last: OrdSet::new(), places: Vec::new(), bytes: Vec::new() }
+    }
+
+    pub(super) fn bytes(&mut self, needs: &OrdSet<BundleId>) -> &[u8] {
+        if !needs.ptr_eq(&self.last) {
+            let table = &self.table;
+            let mut known = self.places.iter().copied().peekable();
+            let places = needs.iter().map(|id| {
+                while known.next_if(|place| table[*place] < id).is_some() {}
+                let look = || table.binary_search(&id).expect("every needed bundle has a row");
+                known.next_if(|place| table[*place] == id).unwrap_or_else(look)
+            });
+            self.places = places.collect();
+            self.bytes.clear();
+            let mut next = 0;
+            for place in &self.places {
+                encode_varint((place - next) as u64, &mut self.bytes);
+                next = place + 1;
+            }
+            self.last = needs.clone();
+        }
+        &self.bytes
+    }
+}
+
+/// Reads what points need, into sets that share what neighbours have in common.
+#[derive(Default)]
+pub(super) struct NeedsReader {
+    /// All bundles as their rows followed each other, with how many points were found to need each.
+    table: Vec<(BundleId, u64)>,
+    last: OrdSet<BundleId>,
+    places: Vec<usize>,
+    bytes: Vec<u8>,
+}
+
+impl NeedsReader {
+    /// The point with what it needs.
+    pub(super) fn complete(
+        &mut self,
+        state: &State,
+        mut point: PointRow,
+        bytes: &[u8],
+    ) -> Result<PointRow, DecodeError> {
+        if state.level < crate::RETENTION_LEVEL {
+            if !bytes.is_empty() {
+                return Err(contradiction("a point stands alone below its level"));
+            }
+            return from_parent(state, point);
+        }
+        if self.table.is_empty() {
+            self.table = state.bundles.keys().map(|id| (*id, 0)).collect();
+        }
+        if bytes != self.bytes {
+            let places = places(bytes, self.table.len())
+                .ok_or_else(|| contradiction("a point needs a bundle that is not there"))?;
+            for gone in self.places.iter().filter(|place| places.binary_search(place).is_err()) {
+                self.last.remove(&self.table[*gone].0);
+            }
+            for new in places.iter().filter(|place| self.places.binary_search(place).is_err()) {
+                self.last.insert(self.table[*new].0);
+            }
+            self.places = places;
+            bytes.clone_into(&mut self.bytes);
+        }
+        self.places.iter().for_each(|place| self.table[*place].1 += 1);
+        point.needs = self.last.clone();
+        with_roles(point)
+    }
+
+    /// Bundles go by the count in their rows: it has to be right.
+    pub(super) fn check_counts(&self, state: &State) -> Result<(), DecodeError> {
+        let counted = state.bundles.iter().map(|(id, row)| (*id, row.points));
+        if state.level < crate::RETENTION_LEVEL || counted.eq(self.table.iter().copied()) {
+            return Ok(());
+        }
+        Err(contradiction("a bundle is needed by other points than its row counts"))
+    }
+}
+
+fn places(mut bytes: &[u8], bundles: usize) -> Option<Vec<usize>> {
+    let (mut places, mut next) = (Vec::with_capacity(bytes.len()), 0_usize);
+    while !bytes.is_empty() {
+        let before = bytes.len();
+        let distance = decode_varint(&mut bytes).ok()?;
+        let place = next.checked_add(distance.try_into().ok()?)?;
+        if place >= bundles || before - bytes.len() != encoded_len_varint(distance) {
+            return None;
+        }
+        places.push(place);
+        next = place + 1;
+    }
+    Some(places)
+}
+
+const fn roles(point: &PointRow) -> [Option<BundleId>; 4] {
+    [Some(point.manifest), point.base, Some(point.key_bundle), Some(point.wraps)]
+}
+
+fn with_roles(point: PointRow) -> Result<PointRow, DecodeError> {
+    if roles(&point).iter().flatten().all(|bundle| point.needs.contains(bundle)) {
+        return Ok(point);
+    }
+    Err(contradiction("a point lacks its manifest, base, key bundle or wraps"))
+}
+
+/// What its parent needs, less the dropped, with the added.
+fn from_parent(state: &State, mut point: PointRow) -> Result<PointRow, DecodeError> {
+    if point.parent.get() != 0 {
+        let parent = state.point(&point.cluster, point.parent);
+        let parent = parent.ok_or_else(|| contradiction("a point without its parent"))?;
+        point.needs = parent.needs.clone();
+        // Most say that nothing changed.
+        if point.dropped.is_empty() && point.added.is_empty() && roles(&point) == roles(parent) {
+            return Ok(point);
+        }
+    }
+    for bundle in &point.dropped {
+        if point.needs.remove(bundle).is_none() {
+            return Err(contradiction("a point drops what its parent does not need"));
+        }
+    }
+    for bundle in &point.added {
+        if point.needs.insert(*bundle).is_some() || state.bundle(bundle).is_none() {
+            return Err(contradiction("a point adds a bundle that is not there"));
+        }
+    }
+    with_roles(point)
+}

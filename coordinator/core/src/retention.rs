@@ -1,0 +1,52 @@
+//! Retention: which points stay. Policies promise clusters what is kept of them, by their labels; the
+//! rules say of each point why it stays; a log entry removes the others, and is decided again here.
+
+mod admins;
+mod calendar;
+mod changes;
+mod keep;
+mod policy;
+mod removal;
+mod rules;
+mod verdicts;
+mod words;
+
+use std::sync::Arc;
+
+use proto_types::{Level, LogTime};
+
+pub(crate) use admins::note_role;
+pub use calendar::Zone;
+pub use changes::{Labels, SetLabels, SetPolicies};
+pub(crate) use changes::{put_labels, put_policies, set_labels, set_policies};
+pub use keep::{Keep, Rule};
+pub use policy::{Plan, Policies, Policy, Selector, Term};
+pub(crate) use removal::remove;
+pub use removal::{RemovePoints, Run};
+pub use rules::{Candidate, Reason, stay};
+pub use verdicts::Verdicts;
+
+/// From this level on points stand alone in an encoded state, and so can go.
+pub const RETENTION_LEVEL: Level = Level::new(7);
+
+/// What the state holds for retention.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Retention {
+    /// `None` in a fleet that never had any.
+    pub(crate) in_force: Option<InForce>,
+    /// When an admin was last made something less; zero: never.
+    pub(crate) demoted: LogTime,
+    /// The first admin enrolled anew, so that his row does not tell any more that he is the first.
+    pub(crate) knows_founder: bool,
+}
+
+/// The policies that count.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InForce {
+    /// What they say.
+    pub policies: Arc<Policies>,
+    /// Name of the admin who applied them; empty where the fleet was founded with them.
+    pub by: String,
+    /// Log time from which they count.
+    pub since: LogTime,
+}

@@ -1,0 +1,93 @@
+//! Where hours, days, weeks, months and years are cut. A zone comes in the log entry with its offsets:
+//! programs and machines have different tables of zones, and all must remove the same points (R1).
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::{Offset, TimeZone};
+use proto_types::LogTime;
+
+use super::keep::Rule;
+use crate::limits::{POLICY_TEXT_BYTES_MAX, ZONE_CHANGES_MAX};
+
+/// Offsets are taken from 2020 to 2100, in seconds since 1970; the first and the last go on beyond.
+const YEARS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
+
+/// A time zone by its offsets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Zone {
+    name: String,
+    /// From which second on, and seconds east of Greenwich; ascending, never empty.
+    offsets: Vec<(i64, i32)>,
+}
+
+/// One hour, day, week, month or year. Only whether two are the same means anything.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Period(i64, i32);
+
+impl Zone {
+    /// The offsets that a zone has.
+    #[must_use]
+    pub fn of(zone: &TimeZone) -> Self {
+        let first = Timestamp::from_second(YEARS.start).unwrap_or_default();
+        let mut offsets = vec![(YEARS.start, zone.to_offset(first).seconds())];
+        let changes = zone.following(first);
+        let changes = changes.map(|to| (to.timestamp().as_second(), to.offset().seconds()));
+        offsets.extend(changes.take_while(|(second, _)| YEARS.contains(second)));
+        offsets.dedup_by_key(|(_, offset)| *offset);
+        Self { name: zone.iana_name().unwrap_or("UTC").to_owned(), offsets }
+    }
+
+    /// One as it was stored; `None` where no zone is like that.
+    pub(crate) fn stored(name: String, offsets: Vec<(i64, i32)>) -> Option<Self> {
+        let is_zone = name.len() <= POLICY_TEXT_BYTES_MAX
+            && (1..=ZONE_CHANGES_MAX).contains(&offsets.len())
+            && offsets.is_sorted_by(|a, b| a.0 < b.0)
+            && offsets.iter().all(|(_, offset)| Offset::from_seconds(*offset).is_ok());
+        is_zone.then_some(Self { name, offsets })
+    }
+
+    /// Its name in the IANA database.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(crate) fn offsets(&self) -> &[(i64, i32)] {
+        &self.offsets
+    }
+
+    fn offset(&self, second: i64) -> i32 {
+        let begun = self.offsets.partition_point(|(from, _)| *from <= second);
+        self.offsets[begun.saturating_sub(1)].1
+    }
+
+    /// What clocks there show at that time.
+    pub(super) fn local(&self, time: LogTime) -> DateTime {
+        let second = second(time);
+        let offset = Offset::from_seconds(self.offset(second)).unwrap_or(Offset::UTC);
+        offset.to_datetime(Timestamp::from_second(second).unwrap_or(Timestamp::MAX))
+    }
+
+    /// The period of a calendar rule in which that time lies.
+    pub(super) fn period(&self, rule: Rule, time: LogTime) -> Period {
+        let offset = self.offset(second(time));
+        let hour = (second(time) + i64::from(offset)).div_euclid(3600);
+        let day = hour.div_euclid(24);
+        match rule {
+            // The hour that comes twice in autumn is two hours.
+            Rule::Last | Rule::Within | Rule::Hourly => Period(hour, offset),
+            Rule::Daily => Period(day, 0),
+            // Day 0 was a Thursday, and weeks begin on Monday.
+            Rule::Weekly => Period((day + 3).div_euclid(7), 0),
+            Rule::Monthly => {
+                let local = self.local(time);
+                Period(local.year().into(), local.month().into())
+            }
+            Rule::Yearly => Period(self.local(time).year().into(), 0),
+        }
+    }
+}
+
+fn second(time: LogTime) -> i64 {
+    (time.as_millis() / 1000).cast_signed()
+}

@@ -1,0 +1,194 @@
+//! Changes of what is kept: other policies, other labels. One by which no cluster keeps less counts at
+//! once. Any other is an act that waits, since one admin must not delete by a policy what he may not
+//! delete by hand. A newer change takes the place of one that waits: its approval was for something else.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use proto_types::{ClusterId, LogIndex, LogTime};
+
+use super::InForce;
+use super::policy::{Plan, Policies};
+use crate::apply::Context;
+use crate::audit::{Actor, Sender};
+use crate::delayed::{self, DelayedAct};
+use crate::outcome::Outcome;
+use crate::refusal::{Field, Refusal};
+use crate::rows::Cluster;
+use crate::state::State;
+use crate::{clusters, fleet};
+
+/// Labels of a cluster, by their keys.
+pub type Labels = BTreeMap<String, String>;
+
+/// See [`crate::Command::SetPolicies`]. Those that wait already answer with their act.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetPolicies {
+    /// In the place of all that there are.
+    pub policies: Arc<Policies>,
+}
+
+/// See [`crate::Command::SetLabels`]. What waits already answers with its act.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetLabels {
+    /// Whose.
+    pub cluster: ClusterId,
+    /// Labels that it gets.
+    pub set: Labels,
+    /// Keys of those that it loses.
+    pub remove: BTreeSet<String>,
+}
+
+impl SetLabels {
+    /// What becomes of these labels.
+    #[must_use]
+    pub fn applied_to(&self, labels: &Labels) -> Labels {
+        let left = labels.iter().filter(|(key, _)| !self.remove.contains(*key));
+        left.chain(&self.set).map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+}
+
+pub(crate) fn set_policies(
+    state: &mut State,
+    context: &mut Context<'_>,
+    sender: Option<&Sender>,
+    command: &SetPolicies,
+) -> Result<Outcome, Refusal> {
+    fleet::require(state)?;
+    let policies = &command.policies;
+    if !policies.are_valid() {
+        return Err(Refusal::InvalidField { field: Field::Policies });
+    }
+    let is_own = matches!(sender.map(|sender| &sender.actor), Some(Actor::Coordinator(_)));
+    if is_own && state.takes_first_policies() {
+        put_policies(state, context.now, policies, "");
+        return Ok(Outcome::RetentionSet { act: None, withdrawn: None });
+    }
+    let by = delayed::admin(sender)?;
+    let waits = state.policies_waiting();
+    if let Some((act, _)) = waits.filter(|(_, waiting)| waiting.say_the_same(policies)) {
+        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn: None });
+    }
+    let withdrawn = waits.map(|(act, _)| act);
+    if state.clusters().any(|cluster| state.policies_keep_less(policies, cluster)) {
+        let what = DelayedAct::SetPolicies { policies: policies.clone() };
+        let act = delayed::begin(state, context, by, what, withdrawn)?;
+        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
+    }
+    withdrawn.inspect(|act| delayed::end(state, context, *act));
+    if state.policies() != Some(policies) {
+        put_policies(state, context.now, policies, by);
+    }
+    Ok(Outcome::RetentionSet { act: None, withdrawn })
+}
+
+pub(crate) fn set_labels(
+    state: &mut State,
+    context: &mut Context<'_>,
+    sender: Option<&Sender>,
+    command: &SetLabels,
+) -> Result<Outcome, Refusal> {
+    let by = delayed::admin(sender)?;
+    let cluster = clusters::require(state, &command.cluster)?;
+    let labels = command.applied_to(&cluster.labels);
+    clusters::check_labels(&labels)?;
+    let waits = state.labels_waiting(&cluster.id);
+    if let Some((act, _)) = waits.filter(|(_, waiting)| **waiting == labels) {
+        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn: None });
+    }
+    let withdrawn = waits.map(|(act, _)| act);
+    if state.labels_keep_less(&labels, cluster) {
+        let what = DelayedAct::SetLabels { cluster: cluster.id, labels };
+        let act = delayed::begin(state, context, by, what, withdrawn)?;
+        return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
+    }
+    withdrawn.inspect(|act| delayed::end(state, context, *act));
+    put_labels(state, &command.cluster, labels);
+    Ok(Outcome::RetentionSet { act: None, withdrawn })
+}
+
+/// They count from now on.
+pub(crate) fn put_policies(state: &mut State, now: LogTime, policies: &Arc<Policies>, by: &str) {
+    let in_force = InForce { policies: policies.clone(), by: by.to_owned(), since: now };
+    state.retention.in_force = Some(in_force);
+}
+
+/// The cluster has them from now on.
+pub(crate) fn put_labels(state: &mut State, cluster: &ClusterId, labels: Labels) {
+    if let Some(row) = state.clusters.get_mut(cluster) {
+        Arc::make_mut(row).labels = labels;
+    }
+}
+
+impl State {
+    /// The policies that count, with who applied them.
+    #[must_use]
+    pub const fn in_force(&self) -> Option<&InForce> {
+        self.retention.in_force.as_ref()
+    }
+
+    /// The policies that count.
+    #[must_use]
+    pub fn policies(&self) -> Option<&Policies> {
+        self.in_force().map(|in_force| &*in_force.policies)
+    }
+
+    /// Whether the fleet is so new that a coordinator may bring in the policies it was founded with.
+    #[must_use]
+    pub fn takes_first_policies(&self) -> bool {
+        self.in_force().is_none()
+            && self.points.is_empty()
+            && self.fleet().is_some_and(|fleet| fleet.generation == 0)
+    }
+
+    /// Policies that wait, with their act.
+    #[must_use]
+    pub fn policies_waiting(&self) -> Option<(LogIndex, &Policies)> {
+        self.acts().find_map(|(act, row)| match &row.what {
+            DelayedAct::SetPolicies { policies } => Some((act, &**policies)),
+            _ => None,
+        })
+    }
+
+    /// Labels of a cluster that wait, with their act.
+    #[must_use]
+    pub fn labels_waiting(&self, of: &ClusterId) -> Option<(LogIndex, &Labels)> {
+        self.acts().find_map(|(act, row)| match &row.what {
+            DelayedAct::SetLabels { cluster, labels } if cluster == of => Some((act, labels)),
+            _ => None,
+        })
+    }
+
+    /// Whether a cluster would keep less by these policies, with its labels or with those that wait.
+    #[must_use]
+    pub fn policies_keep_less(&self, policies: &Policies, cluster: &Cluster) -> bool {
+        self.all_labels(cluster).any(|labels| {
+            Plan::of(Some(policies), labels).keeps_less_than(&Plan::of(self.policies(), labels))
+        })
+    }
+
+    /// Whether it would with these labels, by the policies that count or by those that wait.
+    #[must_use]
+    pub fn labels_keep_less(&self, labels: &Labels, cluster: &Cluster) -> bool {
+        self.all_policies().any(|policies| {
+            Plan::of(policies, labels).keeps_less_than(&Plan::of(policies, &cluster.labels))
+        })
+    }
+
+    /// Every plan that a cluster has, or will have by what waits.
+    pub(super) fn plans<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = Plan<'a>> {
+        self.all_policies().flat_map(move |policies| {
+            self.all_labels(cluster).map(move |labels| Plan::of(policies, labels))
+        })
+    }
+
+    fn all_policies(&self) -> impl Iterator<Item = Option<&Policies>> {
+        let waiting = self.policies_waiting().map(|(_, policies)| Some(policies));
+        std::iter::once(self.policies()).chain(waiting)
+    }
+
+    fn all_labels<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = &'a Labels> {
+        let waiting = self.labels_waiting(&cluster.id).map(|(_, labels)| labels);
+        std::iter::once(&cluster.labels).chain(waiting)
+    }
+}

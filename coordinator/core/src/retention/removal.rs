@@ -1,0 +1,117 @@
+//! Points go. The leader names those that it found no reason for; whether they still have none is
+//! decided here, in the order of the log (B2). What only they needed is needed no more.
+
+use std::fmt;
+
+use proto_types::{ClusterId, LogTime, Sequence, count};
+
+use super::policy::Plan;
+use super::verdicts::needed_by;
+use crate::apply::Context;
+use crate::leases::within;
+use crate::limits::{REMOVED_POINTS_MAX, REMOVED_RUNS_MAX};
+use crate::outcome::Outcome;
+use crate::refusal::{Limit, Refusal};
+use crate::rows::{Cluster, PointRow};
+use crate::state::State;
+use crate::{clusters, removal, time};
+
+/// Numbers of points that follow each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Run {
+    /// The smallest.
+    pub first: Sequence,
+    /// The largest.
+    pub last: Sequence,
+}
+
+impl Run {
+    /// The fewest runs of these numbers, which ascend.
+    pub fn join(numbers: impl Iterator<Item = Sequence>) -> Vec<Self> {
+        let mut runs: Vec<Self> = Vec::new();
+        for number in numbers {
+            match runs.last_mut() {
+                Some(run) if run.last.next() == number => run.last = number,
+                Some(_) | None => runs.push(Self { first: number, last: number }),
+            }
+        }
+        runs
+    }
+}
+
+impl fmt::Display for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.first == self.last {
+            true => write!(f, "{}", self.first),
+            false => write!(f, "{}-{}", self.first, self.last),
+        }
+    }
+}
+
+/// See [`crate::Command::RemovePoints`]. Those that are gone already, or have a reason to stay, are passed
+/// over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RemovePoints {
+    /// Whose.
+    pub cluster: ClusterId,
+    /// Which.
+    pub runs: Vec<Run>,
+}
+
+pub(crate) fn remove(
+    state: &mut State,
+    context: &mut Context<'_>,
+    command: &RemovePoints,
+) -> Result<Outcome, Refusal> {
+    let cluster = clusters::require(state, &command.cluster)?;
+    time::require_flowing(state)?;
+    within(Limit::Removed, command.runs.len(), REMOVED_RUNS_MAX)?;
+    let is_named = |point: &&PointRow| {
+        command.runs.iter().any(|run| (run.first..=run.last).contains(&point.sequence))
+    };
+    let verdicts = state.verdicts(cluster, context.now);
+    let going: Vec<&PointRow> =
+        verdicts.going().filter(is_named).take(REMOVED_POINTS_MAX).collect();
+    let needed = needed_by(going.iter().copied());
+    let going: Vec<Sequence> = going.into_iter().map(|point| point.sequence).collect();
+    for sequence in &going {
+        state.points.remove(&(command.cluster, *sequence));
+        // One that is over.
+        state.holds.remove(&(command.cluster, *sequence));
+    }
+    for (bundle, points) in needed {
+        let row = state.bundle_mut(&bundle).expect("every needed bundle has a row");
+        row.points = row.points.checked_sub(points).expect("a row counts the points that need it");
+        if row.points == 0 {
+            removal::release(state, &bundle);
+        }
+    }
+    let removed = going.len() as u64;
+    let runs: Vec<String> = Run::join(going.into_iter()).iter().map(Run::to_string).collect();
+    context.audit_note = format!("{}: {}", count(removed, "point"), runs.join(" "));
+    Ok(Outcome::PointsRemoved { removed })
+}
+
+impl State {
+    /// What the leader has to propose for a cluster: the oldest points that go, as many as one entry
+    /// takes. A point is left alone until the one after it is `grace_ms` old: an agent holds the point
+    /// before a loss only when it has seen the loss.
+    #[must_use]
+    pub fn removal_due(
+        &self,
+        cluster: &Cluster,
+        now: LogTime,
+        grace_ms: u64,
+    ) -> Option<RemovePoints> {
+        if Plan::of(self.policies(), &cluster.labels) == Plan::Everything {
+            return None;
+        }
+        let is_old = |point: &&PointRow| now.millis_since(point.committed) >= grace_ms;
+        let below = self.points(&cluster.id).rev().find(is_old)?.sequence;
+        let verdicts = self.verdicts(cluster, now);
+        let going = verdicts.going().map(|point| point.sequence).take_while(|n| *n < below);
+        let mut runs = Run::join(going.take(REMOVED_POINTS_MAX));
+        runs.truncate(REMOVED_RUNS_MAX);
+        (!runs.is_empty()).then_some(RemovePoints { cluster: cluster.id, runs })
+    }
+}

@@ -1,0 +1,262 @@
+//! Points that go: what a removal may take, and what is left of the state after it.
+
+use std::sync::Arc;
+
+use coordinator_core::{
+    Actor, BundleHome, Command, DecideAct, EndReadLease, HoldPoint, Keep, OperatorRole, Outcome,
+    PerformAct, Policies, Policy, RETENTION_LEVEL, RaiseLevel, RecordHolders, Refusal,
+    RemovePoints, Request, Rule, Run, Selector, Sender, SetBundleHome, SetPolicies, State, Zone,
+    codec, limits,
+};
+use jiff::tz::TimeZoneDatabase;
+use proto_types::{BundleId, Level, LogIndex, LogTime, NodeId};
+
+use crate::scenario::{Draft, HOUR_MS, World, bundle, cluster, lease, seq};
+
+pub(crate) fn zone(name: &str) -> Zone {
+    Zone::of(&TimeZoneDatabase::bundled().get(name).unwrap())
+}
+
+pub(crate) fn keep(rules: &[(Rule, u64)]) -> Keep {
+    rules.iter().fold(Keep::default(), |keep, (rule, number)| keep.with(*rule, *number))
+}
+
+/// One policy for all clusters, in UTC.
+pub(crate) fn everywhere(rules: &[(Rule, u64)]) -> Policies {
+    let (name, clusters) = ("everywhere".to_owned(), Selector::default());
+    let list = vec![Policy { name, clusters, keep: keep(rules), lines: [5; 7] }];
+    Policies { file: "fleet.yaml".to_owned(), zone: zone("UTC"), list }
+}
+
+pub(crate) fn set(policies: Policies) -> Command {
+    Command::SetPolicies(SetPolicies { policies: Arc::new(policies) })
+}
+
+pub(crate) fn by(world: &mut World, actor: Actor, command: Command) -> Outcome {
+    world.ok(Command::RaiseLevel(RaiseLevel { to: RETENTION_LEVEL }));
+    let sender = Some(Sender { actor, certificate: None, via: NodeId::new(1) });
+    world.apply(&Request { sender, ..world.request(command) }).outcome
+}
+
+pub(crate) fn admin(world: &mut World, name: &str, command: Command) -> Outcome {
+    by(world, Actor::Operator { name: name.to_owned(), role: OperatorRole::Admin }, command)
+}
+
+/// Another admin approves, and the wait goes by.
+pub(crate) fn see_through(world: &mut World, act: LogIndex) {
+    admin(world, "bo", Command::DecideAct(DecideAct { act, approve: true }));
+    world.now_ms += limits::ACT_DELAY_MS;
+    world.ok(Command::PerformAct(PerformAct { act }));
+}
+
+/// These policies count, whatever it takes.
+pub(crate) fn keep_by(world: &mut World, policies: Policies) {
+    match admin(world, "ann", set(policies)) {
+        Outcome::RetentionSet { act: Some(act), .. } => see_through(world, act),
+        outcome => assert!(outcome.refusal().is_none(), "{outcome:?}"),
+    }
+}
+
+/// What the leader does; how many points went.
+pub(crate) fn prune(world: &mut World) -> u64 {
+    let now = LogTime::from_millis(world.now_ms);
+    let due = |state: &State| state.clusters().find_map(|c| state.removal_due(c, now, 0));
+    let mut all = 0;
+    while let Some(removal) = due(&world.state) {
+        let outcome = world.ok(Command::RemovePoints(removal));
+        let Outcome::PointsRemoved { removed: removed @ 1.. } = outcome else {
+            panic!("{outcome:?}")
+        };
+        all += removed;
+    }
+    assert_eq!(through_bytes(&world.state), world.state);
+    all
+}
+
+pub(crate) fn numbers(world: &World) -> Vec<u64> {
+    world.state.points(&cluster(1)).map(|point| point.sequence.get()).collect()
+}
+
+fn bytes_of(state: &State) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    codec::write_state(state, &mut bytes).unwrap();
+    bytes
+}
+
+fn through_bytes(state: &State) -> State {
+    codec::read_state(&mut &bytes_of(state)[..]).unwrap()
+}
+
+/// Whatever the leader may name.
+fn remove_all(world: &mut World) -> Outcome {
+    let runs = vec![Run { first: seq(0), last: seq(u64::MAX) }];
+    world.ok(Command::RemovePoints(RemovePoints { cluster: cluster(1), runs }))
+}
+
+/// Six points of one hour: full, delta, unchanged, all anew, delta, delta. One a day is kept.
+fn six() -> World {
+    let mut world = World::with_first_point();
+    world.commit_delta(1);
+    world.commit_unchanged(1);
+    let lease = world.open(1);
+    world.ok(Draft::repack(&world, 1, lease).command());
+    world.commit_delta(1);
+    world.commit_delta(1);
+    keep_by(&mut world, everywhere(&[(Rule::Daily, 1)]));
+    world
+}
+
+fn held(world: &World) -> Vec<&'static str> {
+    let all = ["c1", "m1", "k1", "w1", "c2", "m2", "c4", "m4", "k4", "w4", "c5", "m5", "c6", "m6"];
+    all.into_iter().filter(|label| world.state.is_needed(&bundle(label))).collect()
+}
+
+#[test]
+fn invariant_b2_points_go_with_what_only_they_need_and_bases_stay() {
+    let mut world = six();
+    let state = world.state.clone();
+    let verdicts = state.verdicts(state.cluster(&cluster(1)).unwrap(), state.log_time());
+    let before: u64 = state.bundles().map(|(_, row)| row.facts.bytes).sum();
+    assert_eq!(prune(&mut world), 5);
+    assert_eq!(held(&world), ["c4", "m4", "k4", "w4", "c5", "c6", "m6"]);
+    let after: u64 = world.state.bundles().map(|(_, row)| row.facts.bytes).sum();
+    assert_eq!(verdicts.freed(), (7, before - after), "as it was foretold");
+    assert_eq!(world.head(1), state.newest_point(&cluster(1)));
+    assert_eq!(remove_all(&mut world), Outcome::PointsRemoved { removed: 0 });
+    world.commit_delta(1);
+    assert_eq!(numbers(&world), [6, 7]);
+}
+
+#[test]
+fn invariant_b2_a_removal_is_decided_again_and_spares_what_is_held_or_read() {
+    let mut world = six();
+    let now = LogTime::from_millis(world.now_ms);
+    let due = world.state.removal_due(world.state.cluster(&cluster(1)).unwrap(), now, 0).unwrap();
+    assert_eq!(due.runs, [Run { first: seq(1), last: seq(5) }]);
+    // Between the leader's look and its entry.
+    world.open_read(1, lease(1), 3);
+    let until = now.plus_millis(HOUR_MS);
+    world.ok(Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(5), until }));
+    assert_eq!(world.ok(Command::RemovePoints(due)), Outcome::PointsRemoved { removed: 3 });
+    assert_eq!(numbers(&world), [3, 5, 6]);
+    // Point 3 says only that nothing changed: all its files came with points that are gone.
+    assert_eq!(held(&world).len(), 14);
+    assert_eq!(prune(&mut world), 0);
+    world.ok(Command::EndReadLease(EndReadLease { lease: lease(1) }));
+    world.now_ms += HOUR_MS;
+    assert_eq!((prune(&mut world), numbers(&world)), (2, vec![6]));
+    assert_eq!(world.state.holds_of(&cluster(1)).count(), 0);
+}
+
+#[test]
+fn invariant_b2_nothing_goes_without_a_policy_nor_what_is_not_named() {
+    let mut world = World::with_first_point();
+    world.commit_delta(1);
+    assert_eq!(remove_all(&mut world), Outcome::PointsRemoved { removed: 0 });
+    let mut world = six();
+    let runs = vec![Run { first: seq(2), last: seq(3) }];
+    world.ok(Command::RemovePoints(RemovePoints { cluster: cluster(1), runs }));
+    assert_eq!(numbers(&world), [1, 4, 5, 6]);
+}
+
+#[test]
+fn retention_leaves_a_point_alone_until_the_next_is_old_enough() {
+    let mut world = six();
+    prune(&mut world);
+    world.commit_delta(1);
+    let due = |after_ms| {
+        let now = LogTime::from_millis(world.now_ms + after_ms);
+        world.state.removal_due(world.state.cluster(&cluster(1)).unwrap(), now, 60_000).is_some()
+    };
+    assert_eq!([due(59_999), due(60_000)], [false, true]);
+}
+
+#[test]
+fn retention_a_point_that_lacks_bundles_pushes_out_no_whole_one() {
+    let mut world = six();
+    let home = world.state.home().changed;
+    for node in [1, 2, 3].map(NodeId::new) {
+        let (present, absent) = (vec![], vec![bundle("c5")]);
+        world.ok(Command::RecordHolders(RecordHolders { node, present, absent, home }));
+    }
+    prune(&mut world);
+    assert_eq!(numbers(&world), [4, 6]);
+}
+
+#[test]
+fn retention_a_commit_said_again_is_known_when_its_parent_is_gone() {
+    for is_changed in [true, false] {
+        let mut world = six();
+        let lease = world.open(1);
+        let draft = match is_changed {
+            true => Draft::delta(&world, 1, lease),
+            false => Draft::unchanged(&world, 1),
+        };
+        let outcome = world.ok(draft.command());
+        assert_eq!(prune(&mut world), 6);
+        assert_eq!(world.ok(draft.command()), outcome);
+    }
+}
+
+#[test]
+fn invariant_b2_what_goes_during_a_move_is_deleted_in_the_bucket_too() {
+    let mut world = six();
+    world.ok(Command::SetBundleHome(SetBundleHome::Begin { to: BundleHome::Bucket }));
+    prune(&mut world);
+    let objects: Vec<(LogIndex, BundleId)> = world.state.objects_to_delete().collect();
+    assert_eq!(objects.len(), 7);
+    assert!(objects.contains(&(world.state.home().copies, bundle("m5"))));
+}
+
+#[test]
+fn retention_a_long_history_goes_in_entries_of_bounded_work() {
+    let mut world = World::with_first_point();
+    for _ in 0..limits::REMOVED_POINTS_MAX + 10 {
+        world.commit_unchanged(1);
+    }
+    keep_by(&mut world, everywhere(&[(Rule::Daily, 1)]));
+    let removed = limits::REMOVED_POINTS_MAX as u64;
+    assert_eq!(remove_all(&mut world), Outcome::PointsRemoved { removed });
+    assert_eq!(prune(&mut world), 10);
+}
+
+#[test]
+fn retention_points_stand_alone_from_their_level_and_not_before() {
+    let mut world = World::with_first_point();
+    world.commit_delta(1);
+    world.commit_unchanged(1);
+    let before = Level::new(RETENTION_LEVEL.get() - 1);
+    world.ok(Command::RaiseLevel(RaiseLevel { to: before }));
+    let removal = Command::RemovePoints(RemovePoints { cluster: cluster(1), runs: vec![] });
+    let refused = world.apply(&world.request(removal)).outcome;
+    assert!(matches!(refused, Outcome::Refused(Refusal::LevelTooLow { .. })));
+    // What an older program wrote is read, and written anew when the level has risen.
+    let old = bytes_of(&world.state);
+    world.state = codec::read_state(&mut &old[..]).unwrap();
+    world.ok(Command::RaiseLevel(RaiseLevel { to: RETENTION_LEVEL }));
+    // A tag, a length and a byte for each of 4, 6 and 6 bundles.
+    assert_eq!(bytes_of(&world.state).len(), old.len() + 3 * 3 + 16);
+    assert_eq!(through_bytes(&world.state), world.state);
+}
+
+#[test]
+fn retention_a_state_whose_counts_are_wrong_is_refused() {
+    let mut world = six();
+    prune(&mut world);
+    let bytes = bytes_of(&world.state);
+    // The seven bundles of the one point, each the next in the table; then one of them left out.
+    let needs = [0xaa, 0x01, 7, 0, 0, 0, 0, 0, 0, 0];
+    let at = bytes.windows(needs.len()).position(|found| found == needs).unwrap();
+    let mut wrong = bytes.clone();
+    wrong[at + 9] = 1;
+    let error = codec::read_state(&mut &wrong[..]).unwrap_err().to_string();
+    assert!(error.contains("needs a bundle that is not there"), "{error}");
+    // A bundle's row that counts two points.
+    let row = bytes.windows(32).position(|id| id == bundle("c5").as_bytes()).unwrap();
+    let refused = (row..row + 100).filter(|at| bytes[*at] == 1).any(|at| {
+        let mut wrong = bytes.clone();
+        wrong[at] = 2;
+        codec::read_state(&mut &wrong[..]).is_err_and(|e| e.to_string().contains("its row counts"))
+    });
+    assert!(refused);
+}

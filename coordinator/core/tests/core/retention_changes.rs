@@ -1,0 +1,337 @@
+//! Policies and labels: what keeps more counts at once, what keeps less waits.
+
+use coordinator_core::{
+    Actor, Command, ConfirmTime, CreateEnrolToken, DecideAct, DelayedAct, EnrolGrant, FreezeTime,
+    Jump, OperatorRole, Outcome, PartyId, PerformAct, Policies, Policy, RedeemEnrolToken, Refusal,
+    RemovePoints, RequestAct, RevokeParty, Rule, Run, Selector, SetAuthority, SetLabels, State,
+    Term, Zone, codec, limits,
+};
+use proto_types::{ClusterId, LogIndex, LogTime, NodeId, SigningPublicKey};
+
+use crate::retention::{
+    admin, by, everywhere, keep, keep_by, numbers, prune, see_through, set, zone,
+};
+use crate::scenario::{HOUR_MS, World, cluster, nodes, seq};
+use OperatorRole::{Admin, Viewer};
+use Rule::{Daily, Hourly, Last};
+
+const WAIT_MS: u64 = limits::ACT_DELAY_MS;
+const AT_ONCE: Outcome = Outcome::RetentionSet { act: None, withdrawn: None };
+
+fn waits(outcome: &Outcome) -> LogIndex {
+    match outcome {
+        Outcome::RetentionSet { act: Some(act), .. } => *act,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// These and one more, for clusters with a label.
+fn and(mut policies: Policies, (key, value): (&str, &str), rules: &[(Rule, u64)]) -> Policies {
+    let term = Term { values: [value.to_owned()].into(), is_negated: false };
+    let clusters = Selector([(key.to_owned(), term)].into());
+    policies.list.push(Policy { name: key.to_owned(), clusters, keep: keep(rules), lines: [9; 7] });
+    policies
+}
+
+/// `KEY=VALUE` or `KEY`, which removes it; of cluster 1, which has `env=prod`.
+fn label(text: &str) -> Command {
+    let (set, remove) = match text.split_once('=') {
+        Some((key, value)) => ([(key.to_owned(), value.to_owned())].into(), [].into()),
+        None => ([].into(), [text.to_owned()].into()),
+    };
+    Command::SetLabels(Box::new(SetLabels { cluster: cluster(1), set, remove }))
+}
+
+/// Three points, an hour apart.
+fn world() -> World {
+    let mut world = World::with_first_point();
+    for _ in 0..2 {
+        world.now_ms += HOUR_MS;
+        world.commit_delta(1);
+    }
+    world
+}
+
+#[test]
+fn retention_that_keeps_less_takes_two_admins_and_the_wait() {
+    let mut world = world();
+    let daily = || set(everywhere(&[(Daily, 1)]));
+    let viewer = Actor::Operator { name: "vi".to_owned(), role: OperatorRole::Operator };
+    for actor in [viewer, Actor::Agent(cluster(1)), Actor::Coordinator(NodeId::new(1))] {
+        for command in [daily(), label("a=b")] {
+            let outcome = by(&mut world, actor.clone(), command);
+            assert_eq!(outcome, Outcome::Refused(Refusal::SecondAdminNeeded), "{actor:?}");
+        }
+    }
+    // Without a policy everything was kept.
+    let act = waits(&admin(&mut world, "ann", daily()));
+    world.now_ms += 2 * WAIT_MS;
+    assert_eq!(waits(&admin(&mut world, "ann", daily())), act, "said again");
+    assert_eq!(world.refused(Command::PerformAct(PerformAct { act })), Refusal::ActNotDue { act });
+    let own = admin(&mut world, "ann", Command::DecideAct(DecideAct { act, approve: true }));
+    assert_eq!(own, Outcome::Refused(Refusal::SecondAdminNeeded));
+    assert_eq!(prune(&mut world), 0);
+    see_through(&mut world, act);
+    assert_eq!((prune(&mut world), world.state.findings().count()), (2, 0));
+    assert_eq!(world.state.in_force().unwrap().by, "ann");
+}
+
+#[test]
+fn retention_that_keeps_more_counts_at_once() {
+    let mut before = world();
+    keep_by(&mut before, everywhere(&[(Daily, 7), (Last, 3)]));
+    let same = || everywhere(&[(Daily, 7), (Last, 3)]);
+    for (policies, counts) in [
+        (same(), true),
+        (everywhere(&[(Daily, 8), (Last, 3), (Hourly, 1)]), true),
+        // Another policy never weakens one.
+        (and(same(), ("env", "prod"), &[(Daily, 1)]), true),
+        (Policies { list: vec![], ..same() }, true),
+        (Policies { zone: zone("Etc/UTC"), ..same() }, true),
+        (everywhere(&[(Daily, 6), (Last, 3)]), false),
+        (everywhere(&[(Daily, 700)]), false),
+        (Policies { zone: zone("Europe/Berlin"), ..same() }, false),
+    ] {
+        let outcome = admin(&mut before.clone(), "ann", set(policies.clone()));
+        assert_eq!(outcome == AT_ONCE, counts, "{policies:?}: {outcome:?}");
+    }
+    let alone = admin(&mut before, "ann", set(everywhere(&[(Last, 1000)])));
+    assert!(matches!(alone, Outcome::Refused(Refusal::InvalidField { .. })), "{alone:?}");
+}
+
+#[test]
+fn retention_the_part_of_a_waiting_change_that_keeps_more_counts_already() {
+    let mut world = world();
+    keep_by(&mut world, everywhere(&[(Daily, 1)]));
+    let act = waits(&admin(&mut world, "ann", set(everywhere(&[(Hourly, 2)]))));
+    prune(&mut world);
+    assert_eq!(numbers(&world), [2, 3]);
+    admin(&mut world, "bo", Command::DecideAct(DecideAct { act, approve: false }));
+    assert_eq!(prune(&mut world), 1);
+}
+
+#[test]
+fn retention_an_approval_is_not_for_the_change_that_comes_after_it() {
+    let mut world = world();
+    keep_by(&mut world, everywhere(&[(Daily, 7)]));
+    let first = waits(&admin(&mut world, "ann", set(everywhere(&[(Daily, 6)]))));
+    admin(&mut world, "bo", Command::DecideAct(DecideAct { act: first, approve: true }));
+    let outcome = admin(&mut world, "ann", set(everywhere(&[(Daily, 1)])));
+    let second = waits(&outcome);
+    assert_eq!(outcome, Outcome::RetentionSet { act: Some(second), withdrawn: Some(first) });
+    world.now_ms += WAIT_MS;
+    assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), []);
+    // What waits would undo what keeps more.
+    let outcome = admin(&mut world, "ann", set(everywhere(&[(Daily, 30)])));
+    assert_eq!(outcome, Outcome::RetentionSet { act: None, withdrawn: Some(second) });
+    assert_eq!((world.state.acts().count(), world.state.findings().count()), (0, 0));
+}
+
+#[test]
+fn retention_labels_wait_where_the_cluster_would_keep_less() {
+    let mut world = world();
+    assert_eq!(admin(&mut world, "ann", label("team=a")), AT_ONCE, "there is no policy");
+    keep_by(&mut world, and(everywhere(&[(Daily, 1)]), ("env", "prod"), &[(Hourly, 9)]));
+    assert_eq!(admin(&mut world, "ann", label("team")), AT_ONCE);
+    for change in ["env", "env=dev"] {
+        let mut world = world.clone();
+        let act = waits(&admin(&mut world, "ann", label(change)));
+        assert_eq!(waits(&admin(&mut world, "bo", label(change))), act);
+        assert_eq!(world.state.cluster(&cluster(1)).unwrap().labels["env"], "prod");
+        assert_eq!(prune(&mut world), 0);
+        see_through(&mut world, act);
+        assert_eq!(prune(&mut world), 2);
+        assert_eq!(admin(&mut world, "ann", label("env=prod")), AT_ONCE);
+    }
+    // What waits for a cluster goes with it.
+    let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
+    let asked = admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
+    let Outcome::ActRequested { act } = asked else { panic!("{asked:?}") };
+    waits(&admin(&mut world, "ann", label("env")));
+    see_through(&mut world, act);
+    assert_eq!(world.state.acts().count(), 0);
+}
+
+#[test]
+fn retention_two_harmless_changes_make_no_harmful_one() {
+    let mut before = world();
+    keep_by(&mut before, everywhere(&[(Daily, 30)]));
+    admin(&mut before, "ann", label("tier=gold"));
+    let split = || and(everywhere(&[(Daily, 1)]), ("tier", "gold"), &[(Daily, 29)]);
+    // The label means nothing yet, and would once the policies count that somebody approved with it.
+    let mut world = before.clone();
+    waits(&admin(&mut world, "ann", set(split())));
+    waits(&admin(&mut world, "ann", label("tier")));
+    // And the other way round.
+    let mut world = before;
+    let gold = |daily| and(everywhere(&[(Daily, daily)]), ("tier", "gold"), &[(Daily, 31)]);
+    assert_eq!(admin(&mut world, "ann", set(gold(30))), AT_ONCE);
+    assert_eq!(admin(&mut world.clone(), "ann", set(gold(1))), AT_ONCE);
+    waits(&admin(&mut world, "ann", label("tier")));
+    waits(&admin(&mut world, "ann", set(gold(1))));
+}
+
+#[test]
+fn retention_a_new_fleet_takes_its_first_policies_from_its_coordinator_once() {
+    let (mut world, own) = (World::new(), || Actor::Coordinator(NodeId::new(1)));
+    assert_eq!(by(&mut world, own(), set(everywhere(&[(Daily, 7)]))), AT_ONCE);
+    assert!(by(&mut world, own(), set(everywhere(&[(Daily, 1)]))).refusal().is_some());
+}
+
+/// With `key` as its token: as the leader enrols the first admin.
+fn enrol(world: &mut World, name: &str, role: OperatorRole, token: u8, key: u8) {
+    let again = world.state.party(&PartyId::Operator(name.to_owned())).is_some();
+    let grant = EnrolGrant::Operator { name: name.to_owned(), role, again };
+    let create = CreateEnrolToken { token: [token; 32], grant, count: 1, ttl_ms: 1000 };
+    admin(world, "ann", Command::CreateEnrolToken(Box::new(create)));
+    world.ok(Command::RedeemEnrolToken(Box::new(RedeemEnrolToken {
+        token: [token; 32],
+        key: [key; 32],
+        name: String::new(),
+        candidate: ClusterId::ZERO,
+        signing_key: SigningPublicKey::ZERO,
+        kube_system_uid: None,
+        ends: LogTime::from_millis(world.now_ms + 100 * WAIT_MS),
+    })));
+}
+
+fn with_authority() -> World {
+    let mut world = world();
+    let authority = SetAuthority { root_certificate: vec![1], sealed_root_key: vec![2] };
+    world.ok(Command::SetAuthority(authority));
+    world
+}
+
+/// After how many waits an act of this admin is done without an approval, of the next four.
+fn done_after(world: &World, name: &str) -> Option<u64> {
+    let mut world = world.clone();
+    let act = waits(&admin(&mut world, name, set(everywhere(&[(Daily, 1)]))));
+    let began = world.now_ms;
+    (1..=4).find(|waits| {
+        world.now_ms = began + waits * WAIT_MS - 1;
+        assert!(world.run(Command::PerformAct(PerformAct { act })).outcome.refusal().is_some());
+        world.now_ms += 1;
+        let is_due = world.state.acts_due(LogTime::from_millis(world.now_ms)) == [act];
+        let outcome = world.run(Command::PerformAct(PerformAct { act })).outcome;
+        assert_eq!(outcome == Outcome::ActPerformed, is_due);
+        is_due
+    })
+}
+
+#[test]
+fn retention_the_only_admin_needs_the_wait_alone() {
+    assert_eq!(done_after(&world(), "ann"), None, "certificates come from elsewhere");
+    let mut world = with_authority();
+    assert_eq!(done_after(&world, "ann"), Some(1), "a first admin who has no row");
+    enrol(&mut world, "ann", Admin, 1, 1);
+    enrol(&mut world, "vi", Viewer, 2, 12);
+    assert_eq!(done_after(&world, "ann"), Some(1));
+    enrol(&mut world, "ann", Admin, 3, 13);
+    assert_eq!(done_after(&world, "ann"), Some(1), "with a new key");
+    // Deleting a cluster still takes two.
+    let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
+    admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
+    assert_eq!(world.state.acts_due(LogTime::from_millis(u64::MAX >> 1)), []);
+}
+
+#[test]
+fn retention_who_makes_himself_the_only_admin_waits_twice() {
+    let mut two = with_authority();
+    enrol(&mut two, "ann", Admin, 1, 1);
+    enrol(&mut two, "bo", Admin, 2, 12);
+    assert_eq!(done_after(&two, "ann"), None);
+    let revoke =
+        |name: &str| Command::RevokeParty(RevokeParty { party: PartyId::Operator(name.into()) });
+    let mut world = two.clone();
+    admin(&mut world, "ann", revoke("bo"));
+    assert_eq!(done_after(&world, "ann"), Some(2));
+    world.now_ms += WAIT_MS;
+    assert_eq!(done_after(&world, "ann"), Some(1));
+    let mut world = two;
+    enrol(&mut world, "bo", Viewer, 3, 13);
+    assert_eq!(done_after(&world, "ann"), Some(2));
+    assert_eq!(prune(&mut world), 0);
+    // A fleet whose first admin never got a row does not take the second for the only one.
+    let mut world = with_authority();
+    enrol(&mut world, "bo", Admin, 2, 12);
+    assert_eq!(done_after(&world, "bo"), None);
+    admin(&mut world, "bo", revoke("ann"));
+    assert_eq!(done_after(&world, "bo"), Some(2));
+}
+
+#[test]
+fn invariant_t1_a_jump_of_the_clocks_is_no_wait_of_the_only_admin() {
+    let mut world = with_authority();
+    let act = waits(&admin(&mut world, "ann", set(everywhere(&[(Daily, 1)]))));
+    let jump = Jump { by_ms: 1 << 40, elapsed_known: true, nodes: nodes(&[1, 2]) };
+    world.ok(Command::FreezeTime(FreezeTime { jump }));
+    world.now_ms += 10 * WAIT_MS;
+    world.ok(Command::ConfirmTime(ConfirmTime));
+    assert_eq!(world.refused(Command::PerformAct(PerformAct { act })), Refusal::ActNotDue { act });
+}
+
+#[test]
+fn retention_the_largest_policies_fit_a_log_entry() {
+    let zones = jiff::tz::TimeZoneDatabase::bundled();
+    let all = zones
+        .available()
+        .map(|name| set(Policies { zone: zone(name.as_str()), ..everywhere(&[(Daily, 1)]) }));
+    let world = World::new();
+    let encoded = |command| codec::encode_request(&world.request(command));
+    let longest = all.map(encoded).max_by_key(Vec::len).unwrap();
+    let Command::SetPolicies(command) = codec::decode_request(&longest).unwrap().command else {
+        panic!()
+    };
+    let mut policies = Policies { list: vec![], ..(*command.policies).clone() };
+    let value = "v".repeat(limits::SELECTOR_BYTES_MAX / limits::POLICIES_MAX - 13);
+    for n in 0..limits::POLICIES_MAX {
+        policies = and(policies, (&format!("{n:02}"), &value), &Rule::ALL.map(|r| (r, r.most())));
+        let policy = policies.list.last_mut().unwrap();
+        (policy.name, policy.lines) = (format!("{n:063}"), [200_000; 7]);
+    }
+    let bytes = encoded(set(policies.clone())).len();
+    // Of 16 KiB, with room for who sent it.
+    assert!(bytes <= 15 << 10, "{bytes}");
+    waits(&admin(
+        &mut world.clone(),
+        "ann",
+        set(and(
+            Policies { list: policies.list[1..].to_vec(), ..policies },
+            ("env", "prod"),
+            &[(Daily, 1)],
+        )),
+    ));
+}
+
+/// Offsets of the zone are written out: a newer table of zones must not change frozen bytes.
+fn sample() -> Policies {
+    let zone = Zone::of(&jiff::tz::TimeZone::posix("<+01>-1").unwrap());
+    let mut policies = and(everywhere(&[(Last, 1), (Daily, 1)]), ("env", "dev"), &[(Hourly, 48)]);
+    policies.list[1].clusters.0.values_mut().for_each(|term| term.is_negated = true);
+    Policies { zone, ..policies }
+}
+
+/// Samples of the commands.
+pub(crate) fn commands() -> Vec<(&'static str, Command)> {
+    let runs = [(1, 5), (9, 9)].map(|(first, last)| Run { first: seq(first), last: seq(last) });
+    let removal = RemovePoints { cluster: cluster(1), runs: runs.to_vec() };
+    vec![
+        ("set_policies", set(sample())),
+        ("set_labels", label("env=dev")),
+        ("set_labels-remove", label("env")),
+        ("remove_points", Command::RemovePoints(removal)),
+    ]
+}
+
+/// One with a gap among its points, policies that count, and policies and labels that wait.
+pub(crate) fn state() -> State {
+    let mut world = with_authority();
+    world.commit_unchanged(1);
+    enrol(&mut world, "bo", Admin, 1, 1);
+    keep_by(&mut world, sample());
+    enrol(&mut world, "bo", Viewer, 2, 12);
+    assert_eq!(prune(&mut world), 1);
+    waits(&admin(&mut world, "ann", label("env=dev")));
+    waits(&admin(&mut world, "ann", set(everywhere(&[(Daily, 1)]))));
+    world.state
+}

@@ -1,0 +1,284 @@
+//! The rules of retention: cases whose answer is beyond doubt, and laws over random histories.
+
+use std::collections::BTreeSet;
+
+use coordinator_core::{
+    Candidate, Command, FreezeTime, HoldPoint, Jump, Keep, Proof, ProofState, Rule, Zone, stay,
+};
+use jiff::Timestamp;
+use proptest::prelude::*;
+use proto_types::LogTime;
+
+use crate::retention::{everywhere, keep, keep_by, numbers, prune, zone};
+use crate::scenario::{Draft, HOUR_MS, World, cluster, nodes, proved, seq, unproved};
+use Rule::{Daily, Hourly, Last, Monthly, Weekly, Within};
+
+fn failed(source: &str) -> Proof {
+    Proof { source: source.to_owned(), state: ProofState::Failed { reason: "no".to_owned() } }
+}
+
+fn millis(time: &str) -> u64 {
+    let time: Timestamp = format!("{time}Z").parse().unwrap();
+    time.as_millisecond().cast_unsigned()
+}
+
+/// Points at these times of UTC. A `?` after one: it is unproved; a `!`: its second source failed.
+fn history(times: &[&str]) -> World {
+    let mut world = World::new();
+    for time in times {
+        world.now_ms = millis(time.trim_end_matches(['?', '!']));
+        let lease = world.open(1);
+        let mut draft = match world.head(1) {
+            None => Draft::first(&world, 1, lease),
+            Some(_) => Draft::delta(&world, 1, lease),
+        };
+        draft.commit.proofs = match time.chars().last() {
+            Some('?') => vec![unproved("kubernetes"), unproved("neuvector")],
+            Some('!') => vec![proved("kubernetes"), failed("neuvector")],
+            _ => vec![proved("kubernetes"), proved("neuvector")],
+        };
+        world.ok(draft.command());
+    }
+    world
+}
+
+/// Number and reasons of each point that stays, newest first; then those of each that goes.
+fn judged(world: &World, rules: &[(Rule, u64)], name: &str) -> [Vec<(u64, String)>; 2] {
+    let zone = zone(name);
+    let plan = coordinator_core::Plan::Rules(keep(rules), &zone);
+    let cluster = world.state.cluster(&cluster(1)).unwrap();
+    let verdicts = world.state.verdicts_by(cluster, plan, LogTime::from_millis(world.now_ms));
+    [true, false].map(|stays| {
+        let all = verdicts.in_words().into_iter().rev().filter(|(_, is, _)| *is == stays);
+        all.map(|(point, _, why)| (point.sequence.get(), why.join("; "))).collect()
+    })
+}
+
+fn staying(world: &World, rules: &[(Rule, u64)], zone: &str) -> Vec<u64> {
+    judged(world, rules, zone)[0].iter().map(|(number, _)| *number).collect()
+}
+
+fn why(world: &World, rules: &[(Rule, u64)], number: u64) -> String {
+    judged(world, rules, "UTC").concat().into_iter().find(|(n, _)| *n == number).unwrap().1
+}
+
+#[test]
+fn retention_case_01_the_newest_of_each_day() {
+    let world = history(&[
+        "2026-03-02T09:00",
+        "2026-03-02T21:00",
+        "2026-03-03T09:00",
+        "2026-03-03T21:00",
+        "2026-03-04T09:00",
+    ]);
+    let rules = [(Daily, 2)];
+    assert_eq!(staying(&world, &rules, "UTC"), [5, 4]);
+    assert_eq!(why(&world, &rules, 4), "newest proved of Tuesday 3 March");
+    assert_eq!(why(&world, &rules, 3), "21:00 (point 4) is newer on the same day");
+    assert_eq!(why(&world, &rules, 2), "older than any rule reaches (daily: 2)");
+}
+
+#[test]
+fn retention_case_02_days_without_a_point_do_not_count() {
+    let world = history(&["2026-01-05T12:00", "2026-01-06T12:00", "2026-06-01T12:00"]);
+    assert_eq!(staying(&world, &[(Daily, 2)], "UTC"), [3, 2]);
+}
+
+#[test]
+fn retention_case_03_the_last_proved_outlives_unproved_ones() {
+    let times = ["2026-03-01T12:00", "2026-03-02T12:00?", "2026-03-03T12:00?", "2026-03-04T12:00?"];
+    let world = history(&times);
+    assert_eq!(staying(&world, &[(Last, 2)], "UTC"), [4, 3, 1]);
+    assert_eq!(why(&world, &[(Last, 2)], 1), "last proved of kubernetes; last proved of neuvector");
+}
+
+#[test]
+fn retention_case_04_a_proved_point_stands_for_its_day() {
+    let times = ["2026-03-01T09:00", "2026-03-01T12:00", "2026-03-01T21:00?", "2026-03-02T09:00"];
+    let world = history(&times);
+    assert_eq!(staying(&world, &[(Daily, 2)], "UTC"), [4, 2]);
+    assert_eq!(why(&world, &[(Daily, 2)], 3), "12:00 (point 2) is proved on the same day");
+    // Where none is proved, one that nothing is known against.
+    let times = ["2026-03-01T09:00?", "2026-03-01T12:00?", "2026-03-01T21:00!", "2026-03-02T09:00"];
+    assert_eq!(staying(&history(&times), &[(Daily, 2)], "UTC"), [4, 2]);
+}
+
+#[test]
+fn retention_case_05_days_are_those_of_the_zone() {
+    let world = history(&["2026-03-01T22:30", "2026-03-01T23:30", "2026-03-02T12:00"]);
+    assert_eq!(staying(&world, &[(Daily, 2)], "UTC"), [3, 2]);
+    assert_eq!(staying(&world, &[(Daily, 2)], "Europe/Berlin"), [3, 1]);
+}
+
+#[test]
+fn retention_case_06_the_hour_that_comes_twice_is_two() {
+    let night = ["2026-10-25T00:30", "2026-10-25T01:30", "2026-10-25T02:30"];
+    assert_eq!(staying(&history(&night), &[(Hourly, 3)], "Europe/Berlin"), [3, 2, 1]);
+    // And not because the oldest stays.
+    let world = history(&[&["2026-10-24T12:00"][..], &night].concat());
+    assert_eq!(staying(&world, &[(Hourly, 3)], "Europe/Berlin"), [4, 3, 2]);
+    // Hours begin at half past in India.
+    let world = history(&["2026-10-25T00:20", "2026-10-25T00:40", "2026-10-25T01:10"]);
+    assert_eq!(staying(&world, &[(Hourly, 2)], "Asia/Kolkata"), [3, 1]);
+}
+
+#[test]
+fn retention_case_07_a_week_over_new_year_is_one() {
+    let times = ["2026-12-27T12:00", "2026-12-31T12:00", "2027-01-01T12:00", "2027-01-04T12:00"];
+    let (world, rules) = (history(&times), [(Weekly, 3)]);
+    assert_eq!(staying(&world, &rules, "UTC"), [4, 3, 1]);
+    assert_eq!(why(&world, &rules, 3), "newest proved of week 53 of 2026");
+    assert_eq!(why(&world, &rules, 2), "1 January 12:00 (point 3) is newer in the same week");
+}
+
+#[test]
+fn retention_case_08_a_leap_day_ends_its_month() {
+    let times = ["2028-01-31T12:00", "2028-02-28T12:00", "2028-02-29T12:00", "2028-03-01T12:00"];
+    assert_eq!(staying(&history(&times), &[(Monthly, 3)], "UTC"), [4, 3, 1]);
+}
+
+#[test]
+fn retention_case_09_each_rule_stands_alone() {
+    let times: Vec<String> = (1..=15).map(|day| format!("2026-06-{day:02}T12:00")).collect();
+    let world = history(&times.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(staying(&world, &[(Daily, 3), (Weekly, 2)], "UTC"), [15, 14, 13]);
+}
+
+#[test]
+fn retention_case_10_the_oldest_stays_while_there_are_places() {
+    let times = ["2026-03-10T12:00", "2026-03-31T12:00", "2026-04-15T12:00", "2026-04-20T12:00"];
+    let world = history(&times);
+    assert_eq!(staying(&world, &[(Monthly, 3)], "UTC"), [4, 2, 1]);
+    assert_eq!(why(&world, &[(Monthly, 3)], 1), "the oldest, while monthly has places left");
+    assert_eq!(staying(&world, &[(Monthly, 2)], "UTC"), [4, 2]);
+    // Of the best proof there is.
+    let times = ["2026-03-09T12:00?", "2026-03-10T12:00", "2026-03-31T12:00"];
+    assert_eq!(staying(&history(&times), &[(Monthly, 3)], "UTC"), [3, 2]);
+}
+
+fn hold(world: &mut World, number: u64) {
+    let until = LogTime::from_millis(world.now_ms + HOUR_MS);
+    world.ok(Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(number), until }));
+}
+
+#[test]
+fn retention_case_11_a_hold_takes_no_place() {
+    let times = ["2026-03-01T09:00", "2026-03-01T12:00", "2026-03-01T21:00", "2026-03-02T09:00"];
+    let mut world = history(&times);
+    hold(&mut world, 2);
+    assert_eq!(staying(&world, &[(Daily, 2)], "UTC"), [4, 3, 2]);
+    assert_eq!(why(&world, &[(Daily, 2)], 2), "held until 2026-03-02 10:00");
+}
+
+#[test]
+fn invariant_t1_retention_case_12_nothing_goes_while_time_is_frozen() {
+    let mut world = history(&["2026-03-01T09:00", "2026-03-01T12:00", "2026-03-01T21:00"]);
+    keep_by(&mut world, everywhere(&[(Daily, 1)]));
+    let now = LogTime::from_millis(world.now_ms);
+    let due = world.state.removal_due(world.state.cluster(&cluster(1)).unwrap(), now, 0).unwrap();
+    let jump = Jump { by_ms: 1 << 40, elapsed_known: true, nodes: nodes(&[1, 2]) };
+    world.ok(Command::FreezeTime(FreezeTime { jump }));
+    assert_eq!(world.refused(Command::RemovePoints(due)), coordinator_core::Refusal::TimeFrozen);
+    assert_eq!(prune(&mut world), 0);
+    world.ok(Command::ConfirmTime(coordinator_core::ConfirmTime));
+    assert_eq!((prune(&mut world), numbers(&world)), (2, vec![3]));
+}
+
+#[test]
+fn retention_case_13_within_counts_from_the_newest_point() {
+    let mut world = history(&["2025-03-01T09:00", "2025-03-08T08:59", "2025-03-08T09:01"]);
+    world.now_ms = millis("2026-03-15T00:00");
+    assert_eq!(staying(&world, &[(Within, 7 * 86_400)], "UTC"), [3, 2]);
+}
+
+#[test]
+fn retention_case_14_each_source_keeps_its_last_proved() {
+    let world = history(&["2026-03-01T12:00", "2026-03-02T12:00!", "2026-03-03T12:00!"]);
+    assert_eq!(staying(&world, &[(Last, 1)], "UTC"), [3, 1]);
+    assert_eq!(why(&world, &[(Last, 1)], 1), "last proved of neuvector");
+}
+
+#[test]
+fn retention_case_15_a_flood_of_points_replaces_only_those_of_today() {
+    let mut times = ["01T12:00", "02T12:00", "03T12:00"].map(|t| format!("2026-03-{t}")).to_vec();
+    times.extend((1..=5).map(|minute| format!("2026-03-03T13:0{minute}")));
+    let world = history(&times.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(staying(&world, &[(Last, 2), (Daily, 3)], "UTC"), [8, 7, 2, 1]);
+}
+
+/// Its number, its time and its proofs.
+type Point = (usize, LogTime, Vec<Proof>);
+
+fn left(points: &[Point], keep: Keep, zone: &Zone) -> Vec<Point> {
+    let all: Vec<_> = points.iter().map(|p| Candidate { committed: p.1, proofs: &p.2 }).collect();
+    let mut places = BTreeSet::new();
+    stay(&all, keep, zone, &mut |at, _| _ = places.insert(at));
+    places.into_iter().map(|at| points[at].clone()).collect()
+}
+
+fn histories() -> impl Strategy<Value = Vec<Point>> {
+    let gap = prop_oneof![0..HOUR_MS, 0..30 * HOUR_MS, 0..400 * HOUR_MS, 0..5000 * HOUR_MS];
+    prop::collection::vec((gap, 0..6_u8, 0..6_u8), 1..60).prop_map(|steps| {
+        let mut now = millis("2026-10-20T00:00");
+        let proof = |source, luck| match luck {
+            0 => failed(source),
+            1 => unproved(source),
+            _ => proved(source),
+        };
+        let point = |(number, (gap, a, b)): (usize, (u64, u8, u8))| {
+            now += gap;
+            (number, LogTime::from_millis(now), vec![proof("a", a), proof("b", b)])
+        };
+        steps.into_iter().enumerate().map(point).collect()
+    })
+}
+
+fn keeps() -> impl Strategy<Value = Keep> {
+    prop::array::uniform7(prop_oneof![Just(0_u64), 0..8_u64]).prop_map(|numbers| {
+        let keep = keep(&Rule::ALL.into_iter().zip(numbers).collect::<Vec<_>>());
+        keep.with(Within, keep.get(Within) * 40_000)
+    })
+}
+
+fn seeded(cases: u32) -> ProptestConfig {
+    let rng_seed = proptest::test_runner::RngSeed::Fixed(7);
+    ProptestConfig { cases, rng_seed, failure_persistence: None, ..ProptestConfig::default() }
+}
+
+proptest! {
+    #![proptest_config(seeded(1000))]
+
+    #[test]
+    fn retention_laws_hold(points in histories(), keep in keeps(), more in keeps(), place in 0..3_usize) {
+        let zone = zone(["UTC", "Europe/Berlin", "Australia/Lord_Howe"][place]);
+        let once = left(&points, keep, &zone);
+        prop_assert_eq!(&left(&once, keep, &zone), &once, "pruning twice changes nothing");
+        let each_time = points.iter().fold(Vec::new(), |mut kept, point| {
+            kept.push(point.clone());
+            left(&kept, keep, &zone)
+        });
+        prop_assert_eq!(&each_time, &once, "after every point, or once at the end");
+        let by_more = left(&points, keep.plus(more), &zone);
+        prop_assert!(once.iter().all(|point| by_more.contains(point)), "more never loses a point");
+        let is_proved = |point: &&Point| point.2.iter().all(|p| p.state == ProofState::Proved);
+        prop_assert_eq!(once.iter().rfind(is_proved), points.iter().rfind(is_proved));
+        prop_assert!(once.len() as u64 <= keep.points_most() + 5);
+    }
+}
+
+proptest! {
+    #![proptest_config(seeded(24))]
+
+    #[test]
+    fn retention_law_a_hold_changes_only_its_point(points in histories(), keep in keeps(), at in 0..60_usize) {
+        let time = |point: &Point| Timestamp::from_millisecond(point.1.as_millis().cast_signed());
+        let times = points.iter().map(|point| time(point).unwrap().strftime("%FT%T").to_string());
+        let times: Vec<String> = times.collect();
+        let mut world = history(&times.iter().map(String::as_str).collect::<Vec<_>>());
+        let (rules, held) = (keep.rules().collect::<Vec<_>>(), (at % points.len() + 1) as u64);
+        let mut expected: BTreeSet<u64> = staying(&world, &rules, "UTC").into_iter().collect();
+        expected.insert(held);
+        hold(&mut world, held);
+        prop_assert_eq!(staying(&world, &rules, "UTC"), expected.into_iter().rev().collect::<Vec<_>>());
+    }
+}

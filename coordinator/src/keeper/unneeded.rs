@@ -1,0 +1,69 @@
+//! Files of bundles that no point needs any more leave this node's disk (B2): some at a time, since
+//! uploads wait for the gate, and each by the state and the claims as they are under it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use proto::ApiError;
+use proto_types::BundleId;
+
+use super::{Inner, Keeper, lock};
+use crate::telemetry;
+
+/// Files that go while the gate is held once.
+const AT_ONCE: usize = 32;
+/// Then the rest of the housekeeping has its turn.
+const TURN_MS: u64 = 10_000;
+
+impl Keeper {
+    /// Removes those of these that nobody needs or claims.
+    pub(super) async fn remove_unneeded(&self, bundles: &[BundleId]) -> Result<(), ApiError> {
+        let clock = &self.inner.env.clock;
+        let (until, mut removed) = (clock.elapsed_millis() + TURN_MS, 0);
+        for some in bundles.chunks(AT_ONCE) {
+            if clock.elapsed_millis() >= until {
+                self.wake();
+                break;
+            }
+            let (gate, some) = (self.inner.gate.clone().lock_owned().await, some.to_vec());
+            let work = move |inner: &Arc<Inner>| {
+                let _gate = gate;
+                remove(inner, &some)
+            };
+            removed += self.blocking("remove-unneeded", work).await?;
+        }
+        if removed > 0 {
+            telemetry::unneeded_removed(removed);
+        }
+        Ok(())
+    }
+}
+
+/// Under the gate. Claims are listed before the state is looked at: what was committed between the
+/// two is needed by then.
+fn remove(inner: &Arc<Inner>, bundles: &[BundleId]) -> Result<u64, ApiError> {
+    let claims = inner.noted(inner.ledger.all_claims())?;
+    let claimed: BTreeSet<BundleId> = claims.iter().map(|claim| claim.bundle).collect();
+    let arriving = inner.carried.arriving();
+    let state = inner.raft.local().state;
+    let mut removed = 0;
+    for bundle in bundles {
+        let stays =
+            claimed.contains(bundle) || arriving.contains(bundle) || state.is_needed(bundle);
+        removed += u64::from(!stays && inner.remove(*bundle)?);
+    }
+    Ok(removed)
+}
+
+impl Inner {
+    /// Under the gate: all that is here of a bundle goes. Not one that is being written: its writer wakes
+    /// the housekeeping again.
+    pub(super) fn remove(self: &Arc<Self>, bundle: BundleId) -> Result<bool, ApiError> {
+        let Ok(_writing) = self.receiving(bundle) else { return Ok(false) };
+        self.wrote(self.store.abandon(&bundle))?;
+        self.wrote(self.store.delete(&bundle))?;
+        self.noted(self.ledger.remove_bundle(&bundle))?;
+        lock(&self.verified).remove(&bundle);
+        Ok(true)
+    }
+}

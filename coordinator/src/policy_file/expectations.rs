@@ -1,0 +1,62 @@
+//! The tests in a policy file: what its author expects it to mean for the fleet's clusters.
+
+use coordinator_core::{Cluster, Plan, Policies, Rule, Selector, State};
+use proto_types::count;
+
+use super::Problem;
+
+/// One test.
+#[derive(Debug, Clone)]
+pub(super) struct Expectation {
+    pub(super) line: u32,
+    pub(super) of: Of,
+    /// Exactly these numbers, whatever the other rules have.
+    pub(super) keep: Vec<(Rule, u64)>,
+}
+
+/// Whom it is about.
+#[derive(Debug, Clone)]
+pub(super) enum Of {
+    Cluster(String),
+    /// All of these, and so many at least.
+    Clusters(Selector, u64),
+}
+
+impl Expectation {
+    /// Why it does not hold, where it does not.
+    pub(super) fn failure(&self, policies: &Policies, state: &State) -> Option<Problem> {
+        let what = match &self.of {
+            Of::Cluster(name) => match state.cluster_named(name) {
+                Some(cluster) => self.difference(policies, cluster),
+                None => Some(format!("the fleet has no cluster {name}")),
+            },
+            Of::Clusters(selector, least) => {
+                let named = || state.clusters().filter(|cluster| selector.names(&cluster.labels));
+                match named().count() as u64 {
+                    found if found < *least => Some(format!(
+                        "it finds {}, and wants at least {least}",
+                        count(found, "cluster")
+                    )),
+                    _ => named().find_map(|cluster| self.difference(policies, cluster)),
+                }
+            }
+        }?;
+        Some(Problem { line: self.line, what: format!("the test fails: {what}") })
+    }
+
+    fn difference(&self, policies: &Policies, cluster: &Cluster) -> Option<String> {
+        let name = &cluster.name;
+        self.keep.iter().find_map(|(rule, wanted)| {
+            match Plan::of(Some(policies), &cluster.labels) {
+                Plan::Everything => Some(format!("no policy names {name}")),
+                Plan::Rules(keep, _) if keep.get(*rule) == *wanted => None,
+                Plan::Rules(keep, _) => Some(format!(
+                    "{name} gets {}: {}, and not {}",
+                    rule.as_str(),
+                    rule.show(keep.get(*rule)),
+                    rule.show(*wanted)
+                )),
+            }
+        })
+    }
+}

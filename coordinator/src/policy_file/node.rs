@@ -1,0 +1,117 @@
+//! YAML as a tree of texts with their lines. A label is text, whatever it looks like: `no`, `1.10` and
+//! `007` stay as they were written.
+
+use std::fmt;
+
+use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_saphyr::{Location, Spanned};
+
+use super::Problem;
+
+/// A value, and where it stands.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) line: u32,
+    pub(super) value: Value,
+}
+
+#[derive(Debug)]
+pub(super) enum Value {
+    Nothing,
+    Text(String),
+    List(Vec<Node>),
+    Map(Vec<(Node, Node)>),
+}
+
+pub(super) fn parse(text: &str) -> Result<Node, Problem> {
+    let text = text.trim_start_matches('\u{feff}');
+    let parsed: Spanned<Parsed> = serde_saphyr::from_str(text).map_err(|error| {
+        let said = error.without_snippet().to_string();
+        let said = said.split(" at line ").next().unwrap_or_default();
+        // What follows is advice to programmers.
+        let said = said.split(", set ").next().unwrap_or_default();
+        let said: String = said.chars().filter(|c| !c.is_control()).take(200).collect();
+        Problem {
+            line: error.location().map_or(1, line),
+            what: format!("not read as YAML: {said}"),
+        }
+    })?;
+    Ok(node(parsed, text))
+}
+
+fn line(location: Location) -> u32 {
+    u32::try_from(location.line()).unwrap_or(u32::MAX).max(1)
+}
+
+fn node(parsed: Spanned<Parsed>, text: &str) -> Node {
+    let written = || {
+        let span = parsed.defined.span();
+        let (from, length) = (span.byte_offset()?, span.byte_len()?);
+        text.get(from.try_into().ok()?..)?.get(..length.try_into().ok()?)
+    };
+    let value = match parsed.value {
+        Parsed::Nothing => Value::Nothing,
+        Parsed::Typed => written().map_or(Value::Nothing, |text| Value::Text(text.to_owned())),
+        Parsed::Text(text) => Value::Text(text),
+        Parsed::List(list) => Value::List(list.into_iter().map(|one| node(one, text)).collect()),
+        Parsed::Map(map) => Value::Map(
+            map.into_iter().map(|(key, value)| (node(key, text), node(value, text))).collect(),
+        ),
+    };
+    Node { line: line(parsed.defined), value }
+}
+
+/// As the library gives it.
+enum Parsed {
+    Nothing,
+    /// What it took for a number or a truth.
+    Typed,
+    Text(String),
+    List(Vec<Spanned<Self>>),
+    Map(Vec<(Spanned<Self>, Spanned<Self>)>),
+}
+
+impl<'de> Deserialize<'de> for Parsed {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Anything)
+    }
+}
+
+struct Anything;
+
+impl<'de> Visitor<'de> for Anything {
+    type Value = Parsed;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a text, a list or a map")
+    }
+    fn visit_unit<E: de::Error>(self) -> Result<Parsed, E> {
+        Ok(Parsed::Nothing)
+    }
+    fn visit_none<E: de::Error>(self) -> Result<Parsed, E> {
+        Ok(Parsed::Nothing)
+    }
+    fn visit_bool<E: de::Error>(self, _: bool) -> Result<Parsed, E> {
+        Ok(Parsed::Typed)
+    }
+    fn visit_i64<E: de::Error>(self, _: i64) -> Result<Parsed, E> {
+        Ok(Parsed::Typed)
+    }
+    fn visit_u64<E: de::Error>(self, _: u64) -> Result<Parsed, E> {
+        Ok(Parsed::Typed)
+    }
+    fn visit_f64<E: de::Error>(self, _: f64) -> Result<Parsed, E> {
+        Ok(Parsed::Typed)
+    }
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Parsed, E> {
+        Ok(Parsed::Text(text.to_owned()))
+    }
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Parsed, A::Error> {
+        let all = std::iter::from_fn(|| list.next_element().transpose());
+        all.collect::<Result<_, _>>().map(Parsed::List)
+    }
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Parsed, A::Error> {
+        let all = std::iter::from_fn(|| map.next_entry().transpose());
+        all.collect::<Result<_, _>>().map(Parsed::Map)
+    }
+}

@@ -1,0 +1,274 @@
+//! From the tree of a policy file to what it says. It goes on after a problem, so that people hear of all.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coordinator_core::limits::{POLICIES_MAX, SELECTOR_BYTES_MAX};
+use coordinator_core::{Keep, Policies, Policy, Rule, Selector, Term, Zone};
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use jiff::{Span, SpanRelativeTo};
+use proto_types::check_cluster_name;
+
+use super::expectations::{Expectation, Of};
+use super::node::{Node, Value};
+use super::{PolicyFile, Problem};
+
+pub(super) fn read(file: &str, root: &Node) -> Result<PolicyFile, Vec<Problem>> {
+    let mut reader = Reader::default();
+    match reader.file(file, root) {
+        Some(file) if reader.problems.is_empty() => Ok(file),
+        Some(_) | None => Err(reader.problems),
+    }
+}
+
+#[derive(Default)]
+struct Reader {
+    problems: Vec<Problem>,
+}
+
+/// The values of a map by their keys, each with the line of its key.
+struct Fields<'a> {
+    line: u32,
+    of: &'static str,
+    values: BTreeMap<&'a str, (u32, &'a Node)>,
+}
+
+impl<'a> Fields<'a> {
+    fn get(&self, key: &str) -> Option<&'a Node> {
+        self.values.get(key).map(|(_, node)| *node)
+    }
+}
+
+/// Somebody's text in a message.
+fn quoted(text: &str) -> String {
+    format!("{:?}", &text[..text.floor_char_boundary(64)])
+}
+
+impl Reader {
+    fn refuse<T>(&mut self, line: u32, what: impl Into<String>) -> Option<T> {
+        self.problems.push(Problem { line, what: what.into() });
+        None
+    }
+
+    fn text<'a>(&mut self, node: &'a Node, what: &str) -> Option<&'a str> {
+        match &node.value {
+            Value::Text(text) => Some(text),
+            _ => self.refuse(node.line, format!("{what} must be one word or number")),
+        }
+    }
+
+    fn list<'a>(&mut self, node: &'a Node, what: &str) -> Option<&'a [Node]> {
+        match &node.value {
+            Value::List(list) => Some(list),
+            _ => self.refuse(node.line, format!("{what} must be a list; an empty one is []")),
+        }
+    }
+
+    fn number(&mut self, node: &Node, what: &str, most: u64) -> Option<u64> {
+        let number = self.text(node, what)?.parse().ok().filter(|number| *number <= most);
+        number.or_else(|| {
+            self.refuse(node.line, format!("{what} must be a whole number from 0 to {most}"))
+        })
+    }
+
+    fn fields<'a>(
+        &mut self,
+        node: &'a Node,
+        of: &'static str,
+        known: &[&str],
+    ) -> Option<Fields<'a>> {
+        let Value::Map(map) = &node.value else {
+            return self.refuse(node.line, format!("{of} must be a map of {}", known.join(", ")));
+        };
+        let mut values = BTreeMap::new();
+        for (key, value) in map {
+            let Some(text) = self.text(key, "a key") else { continue };
+            if !known.contains(&text) {
+                let what = format!("unknown key {}: {of} takes {}", quoted(text), known.join(", "));
+                self.refuse::<()>(key.line, what);
+            } else if values.insert(text, (key.line, value)).is_some() {
+                self.refuse::<()>(key.line, format!("{text} stands twice"));
+            }
+        }
+        Some(Fields { line: node.line, of, values })
+    }
+
+    fn required<'a>(&mut self, fields: &Fields<'a>, key: &str, example: &str) -> Option<&'a Node> {
+        let what = || format!("{} lacks {key}: write it, as in `{key}: {example}`", fields.of);
+        fields.get(key).or_else(|| self.refuse(fields.line, what()))
+    }
+
+    fn file(&mut self, file: &str, root: &Node) -> Option<PolicyFile> {
+        let known = ["version", "time_zone", "policies", "tests"];
+        let fields = self.fields(root, "a policy file", &known)?;
+        if let Some(version) = self.required(&fields, "version", "1")
+            && self.text(version, "version").is_some_and(|number| number != "1")
+        {
+            return self.refuse(version.line, "this program reads version 1 alone");
+        }
+        let zone = match fields.get("time_zone") {
+            Some(name) => self.zone(name),
+            None => Some(Zone::of(&TimeZone::UTC)),
+        };
+        let list = self.required(&fields, "policies", "[]").and_then(|list| self.policies(list));
+        let tests = fields.get("tests").and_then(|tests| self.list(tests, "tests"));
+        let tests = tests.unwrap_or_default().iter().filter_map(|test| self.test(test)).collect();
+        let policies = Policies { file: file.to_owned(), zone: zone?, list: list? };
+        Some(PolicyFile { policies, tests })
+    }
+
+    /// By the table in the program, so that every coordinator reads a file alike.
+    fn zone(&mut self, node: &Node) -> Option<Zone> {
+        let name = self.text(node, "time_zone")?;
+        let zone = TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown());
+        zone.as_ref().map(Zone::of).or_else(|| {
+            let what =
+                format!("{} is no time zone: name one as in Europe/Berlin or UTC", quoted(name));
+            self.refuse(node.line, what)
+        })
+    }
+
+    fn policies(&mut self, node: &Node) -> Option<Vec<Policy>> {
+        let (mut all, mut bytes) = (Vec::<Policy>::new(), 0);
+        let list = self.list(node, "policies")?;
+        if let Some(surplus) = list.get(POLICIES_MAX) {
+            return self.refuse(surplus.line, format!("more than {POLICIES_MAX} policies"));
+        }
+        for node in list {
+            let Some(policy) = self.policy(node) else { continue };
+            if all.iter().any(|other| other.name == policy.name) {
+                self.refuse::<()>(node.line, format!("two policies are named {}", policy.name));
+            }
+            bytes += policy.clusters.bytes();
+            if bytes > SELECTOR_BYTES_MAX {
+                let what = format!(
+                    "the selectors take more than {SELECTOR_BYTES_MAX} bytes: give the clusters one \
+                     label in the place of a long list"
+                );
+                return self.refuse(node.line, what);
+            }
+            all.push(policy);
+        }
+        Some(all)
+    }
+
+    fn policy(&mut self, node: &Node) -> Option<Policy> {
+        let fields = self.fields(node, "a policy", &["name", "clusters", "keep"])?;
+        let name = self.required(&fields, "name", "production").and_then(|name| self.name(name));
+        let clusters = self.required(&fields, "clusters", "{}").and_then(|c| self.selector(c));
+        let node = self.required(&fields, "keep", "{daily: 14}")?;
+        let problems = self.problems.len();
+        let (mut keep, mut lines) = (Keep::default(), [0; Rule::ALL.len()]);
+        for (rule, number, line) in self.rules(node)? {
+            keep = keep.with(rule, number);
+            lines[rule as usize] = line;
+        }
+        if !keep.goes_by_time() && self.problems.len() == problems {
+            let what = match keep.get(Rule::Last) {
+                0 => "keep keeps nothing: give it a rule, as in daily: 14",
+                _ => {
+                    "`last` alone is refused: an agent in the wrong hands could push out every point \
+                     with new ones. Add a rule by time, as in daily: 14"
+                }
+            };
+            return self.refuse(node.line, what);
+        }
+        Some(Policy { name: name?, clusters: clusters?, keep, lines })
+    }
+
+    fn name(&mut self, node: &Node) -> Option<String> {
+        let name = self.text(node, "a name")?;
+        check_cluster_name(name).ok().map(|()| name.to_owned()).or_else(|| {
+            let what = "is no name: use 1 to 63 lower-case letters, digits and hyphens";
+            self.refuse(node.line, format!("{} {what}", quoted(name)))
+        })
+    }
+
+    /// Each with its number and its line.
+    fn rules(&mut self, node: &Node) -> Option<Vec<(Rule, u64, u32)>> {
+        let fields = self.fields(node, "keep", &Rule::ALL.map(Rule::as_str))?;
+        let read = |rule: Rule| {
+            let (line, node) = fields.values.get(rule.as_str())?;
+            let number = match rule {
+                Rule::Within => self.seconds(node),
+                _ => self.number(node, rule.as_str(), rule.most()),
+            };
+            Some((rule, number?, *line))
+        };
+        Some(Rule::ALL.into_iter().filter_map(read).collect())
+    }
+
+    fn seconds(&mut self, node: &Node) -> Option<u64> {
+        let text = self.text(node, "within")?;
+        // Elsewhere `6m` is half a year. To take it for minutes would lose nearly all.
+        let letters = text.split(|c: char| !c.is_alphabetic());
+        let is_unclear = { letters }.any(|unit| unit.eq_ignore_ascii_case("m"));
+        let span = text.to_lowercase().parse::<Span>().ok().filter(|_| !is_unclear);
+        let length = span.and_then(|s| s.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
+        let seconds = length.filter(|length| length.subsec_nanos() == 0);
+        let seconds = seconds.and_then(|length| u64::try_from(length.as_secs()).ok());
+        seconds.filter(|seconds| *seconds <= Rule::Within.most()).or_else(|| {
+            let what = "is no length for within: write one as in 30min, 36h, 7d or 2w, of at most \
+                        36500d; months and years in days";
+            self.refuse(node.line, format!("{} {what}", quoted(text)))
+        })
+    }
+
+    fn selector(&mut self, node: &Node) -> Option<Selector> {
+        let Value::Map(map) = &node.value else {
+            let what = "clusters must be a map of labels, as in {env: prod}; {} names all";
+            return self.refuse(node.line, what);
+        };
+        let mut terms = BTreeMap::new();
+        for (key, value) in map {
+            let (label, term) = (self.text(key, "a label's key")?, self.term(value)?);
+            if label.is_empty() || terms.insert(label.to_owned(), term).is_some() {
+                return self.refuse(key.line, "a label's key is empty, or stands twice");
+            }
+        }
+        Some(Selector(terms))
+    }
+
+    fn term(&mut self, node: &Node) -> Option<Term> {
+        let (node, is_negated) = match node.value {
+            Value::Map(_) => {
+                let fields = self.fields(node, "a label", &["not"])?;
+                (self.required(&fields, "not", "[dev, test]")?, true)
+            }
+            _ => (node, false),
+        };
+        let values = match &node.value {
+            Value::List(list) if !list.is_empty() => list,
+            _ => std::slice::from_ref(node),
+        };
+        let values = values.iter().map(|one| self.text(one, "a label's value").map(str::to_owned));
+        Some(Term { values: values.collect::<Option<BTreeSet<_>>>()?, is_negated })
+    }
+
+    fn test(&mut self, node: &Node) -> Option<Expectation> {
+        let fields = self.fields(node, "a test", &["cluster", "clusters", "expect", "at_least"])?;
+        let keep = match fields.get("expect") {
+            Some(expect) => {
+                let fields = self.fields(expect, "expect", &["keep"])?;
+                let keep = self.required(&fields, "keep", "{daily: 14}")?;
+                self.rules(keep)?.into_iter().map(|(rule, number, _)| (rule, number)).collect()
+            }
+            None => Vec::new(),
+        };
+        let at_least = match fields.get("at_least") {
+            Some(number) => Some(self.number(number, "at_least", 1_000_000)?),
+            None => None,
+        };
+        let of = match (fields.get("cluster"), fields.get("clusters"), at_least) {
+            (Some(name), None, None) if !keep.is_empty() => Of::Cluster(self.name(name)?),
+            (None, Some(selector), _) if !keep.is_empty() || at_least.is_some() => {
+                Of::Clusters(self.selector(selector)?, at_least.unwrap_or(1))
+            }
+            _ => {
+                let what = "a test has `cluster` with `expect`, or `clusters` with `expect`, \
+                            `at_least` or both; `expect` has a rule under `keep`";
+                return self.refuse(node.line, what);
+            }
+        };
+        Some(Expectation { line: node.line, of, keep })
+    }
+}

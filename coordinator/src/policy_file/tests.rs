@@ -1,0 +1,218 @@
+use coordinator_core::{Command, Labels, Plan, RegisterCluster};
+use proptest::prelude::*;
+use proto_types::{ClusterId, SigningPublicKey};
+
+use super::*;
+use crate::authority::tests::{founded, run_at};
+
+const FLEET: &str = "\
+# What is promised.
+version: 1
+time_zone: Europe/Berlin
+policies:
+  - name: everywhere
+    clusters: {}
+    keep: {last: 10, daily: 14, monthly: 12}
+  - name: production
+    clusters: {env: prod, tier: [gold, silver], zone: {not: lab}}
+    keep:
+      hourly: 48
+      daily: 7
+      within: 36h
+";
+
+fn parse(text: &str) -> Result<PolicyFile, String> {
+    PolicyFile::parse("f.yaml", text).map_err(|error| error.message().to_owned())
+}
+
+fn labels(text: &str) -> Labels {
+    let pairs = text.split_whitespace().filter_map(|label| label.split_once('='));
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+}
+
+fn kept(file: &PolicyFile, with: &str) -> String {
+    match Plan::of(Some(&file.policies), &labels(with)) {
+        Plan::Everything => "everything".to_owned(),
+        Plan::Rules(keep, _) => keep.to_string(),
+    }
+}
+
+/// A file with one policy.
+fn one(clusters: &str, keep: &str) -> String {
+    format!("version: 1\npolicies:\n  - name: a\n    clusters: {clusters}\n    keep: {keep}\n")
+}
+
+#[test]
+fn policies_add_up_and_know_their_lines() {
+    let file = parse(FLEET).unwrap();
+    let (all, both) = (
+        "last: 10, daily: 14, monthly: 12",
+        "last: 10, within: 36h, hourly: 48, daily: 14, monthly: 12",
+    );
+    assert_eq!(kept(&file, "env=prod tier=gold"), both);
+    assert_eq!(kept(&file, "env=prod tier=silver zone=a"), both);
+    for with in ["", "env=prod", "env=prod tier=iron", "env=prod tier=gold zone=lab"] {
+        assert_eq!(kept(&file, with), all, "{with}");
+    }
+    assert_eq!(file.policies.list[1].lines, [0, 13, 11, 12, 0, 0, 0]);
+    assert_eq!(file.policies.zone.name(), "Europe/Berlin");
+    assert_eq!(kept(&parse(&one("{a: b}", "{daily: 1}")).unwrap(), ""), "everything");
+}
+
+#[test]
+fn policy_files_are_read_as_people_save_them() {
+    let right = parse(FLEET).unwrap().policies;
+    let json = r#"{"version": "1", "time_zone": "europe/berlin", "policies": [
+        {"name": "production", "keep": {"hourly": 48, "daily": "7", "within": "1 Day 12 Hours"},
+         "clusters": {"env": ["prod"], "tier": ["silver", "gold"], "zone": {"not": ["lab"]}}},
+        {"name": "everywhere", "clusters": {}, "keep": {"last": 10, "daily": 14, "monthly": 12, "yearly": 0}}]}"#;
+    for text in [
+        format!("\u{feff}{}", FLEET.replace('\n', "\r\n")),
+        format!("---\n{}", FLEET.replace("# What", "# Gr\u{fc}\u{df}e \u{1f511}").trim_end()),
+        FLEET.replace("36h", "P1DT12H"),
+        json.to_owned(),
+    ] {
+        assert!(parse(&text).unwrap().policies.say_the_same(&right), "{text}");
+    }
+    let anchors = "version: 1\npolicies:\n- {name: a, clusters: &c {n: 1}, keep: &k {daily: 3}}\n\
+                   - {name: b, clusters: *c, keep: {<<: *k, hourly: 2}}\n";
+    assert_eq!(kept(&parse(anchors).unwrap(), "n=1"), "hourly: 2, daily: 3");
+}
+
+#[test]
+fn the_example_is_a_policy_file() {
+    assert_eq!(parse(include_str!("../../../deploy/fleet.yaml")).unwrap().tests(), 2);
+}
+
+#[test]
+fn labels_stay_the_text_that_was_written() {
+    for text in ["no", "True", "1.10", "007", "0x1F", "1e3", "1_000", "2026-01-01", "\u{e4}"] {
+        let file =
+            parse(&one(&format!("{{\u{f6}: {text}, {text}: [{text}]}}"), "{daily: 1}")).unwrap();
+        assert_eq!(kept(&file, &format!("\u{f6}={text} {text}={text}")), "daily: 1", "{text}");
+    }
+}
+
+#[test]
+fn what_is_wrong_is_refused_with_its_line() {
+    let keep = |keep| one("{}", keep);
+    let test = |test| format!("{}tests:\n  - {test}\n", keep("{daily: 1}"));
+    for (text, said) in [
+        (String::new(), "line 1: a policy file must be a map"),
+        ("policies: []".into(), "line 1: a policy file lacks version"),
+        ("version: 2\npolicies: []".into(), "line 1: this program reads version 1 alone"),
+        ("version: 1\npolicies:".into(), "policies must be a list"),
+        ("version: 1\nversion: 1".into(), "line 2: not read as YAML: duplicate"),
+        ("version: 1\n\tpolicies: [".into(), "found a tab"),
+        (format!("{FLEET}---\n{FLEET}"), "not read as YAML"),
+        (FLEET.replace("Berlin", "Bonn"), "line 3: \"Europe/Bonn\" is no time zone"),
+        (FLEET.replace("production", "everywhere"), "line 8: two policies are named everywhere"),
+        (FLEET.replace("production", "Prod"), "line 8: \"Prod\" is no name"),
+        (format!("{FLEET}    rpo: 15m\n"), "line 14: unknown key \"rpo\": a policy takes name"),
+        (format!("{FLEET}drill: 1\n"), "line 14: unknown key \"drill\""),
+        (FLEET.replace("    clusters: {}\n", ""), "line 5: a policy lacks clusters"),
+        (one("", "{daily: 1}"), "clusters must be a map of labels"),
+        (one("{env: }", "{daily: 1}"), "line 4: a label's value must be one word"),
+        (one("{env: []}", "{daily: 1}"), "line 4: a label's value must be one word"),
+        (one("{env: {in: [a]}}", "{daily: 1}"), "line 4: unknown key \"in\""),
+        (one(&format!("{{a: {}}}", "x".repeat(5000)), "{daily: 1}"), "take more than 4096 bytes"),
+        (keep("{last: 5}"), "line 5: `last` alone is refused"),
+        (keep("{last: 5, daily: 0}"), "line 5: `last` alone is refused"),
+        (keep("{}"), "line 5: keep keeps nothing"),
+        (keep("{dayly: 1}"), "line 5: unknown key \"dayly\""),
+        (keep("{daily: -1}"), "line 5: daily must be a whole number"),
+        (keep("{daily: 1.5}"), "line 5: daily must be a whole number"),
+        (keep("{daily: 14d}"), "line 5: daily must be a whole number"),
+        (keep("{within: 7}"), "line 5: \"7\" is no length"),
+        (keep("{within: 6m}"), "line 5: \"6m\" is no length"),
+        (keep("{within: 1y}"), "months and years in days"),
+        (keep("{within: -1d}"), "is no length"),
+        (test("{cluster: a}"), "line 7: a test has"),
+        (test("{cluster: a, expect: {rpo: 1h}}"), "line 7: unknown key \"rpo\""),
+        (test("{clusters: {}}"), "line 7: a test has"),
+        (" ".repeat(BYTES_MAX + 1), "longer than the 256 KiB"),
+    ] {
+        let refused = parse(&text).err().unwrap_or_else(|| panic!("taken: {text}"));
+        assert!(refused.starts_with("f.yaml ") && refused.contains(said), "{text:.400}: {refused}");
+    }
+    let both = parse(&format!("{FLEET}    rpo: 15m\n    drill: x\n")).unwrap_err();
+    assert!(both.contains("line 14") && both.contains("line 15"), "{both}");
+}
+
+#[test]
+fn a_test_that_fails_refuses_the_file() {
+    let (mut state, now) = founded();
+    for (n, name, with) in [(1, "harbour", "env=prod tier=gold"), (2, "quay", "env=prod")] {
+        let register = RegisterCluster {
+            cluster: ClusterId::from_bytes([n; 16]),
+            name: name.to_owned(),
+            signing_key: SigningPublicKey::from_bytes([n; 32]),
+            labels: labels(with),
+            kube_system_uid: None,
+        };
+        run_at(&mut state, now, Command::RegisterCluster(register));
+    }
+    for (test, fails) in [
+        ("{cluster: harbour, expect: {keep: {hourly: 48, daily: 14, yearly: 0}}}", None),
+        ("{clusters: {env: prod}, at_least: 2, expect: {keep: {daily: 14}}}", None),
+        (
+            "{cluster: harbour, expect: {keep: {daily: 7}}}",
+            Some("harbour gets daily: 14, and not 7"),
+        ),
+        ("{cluster: dock, expect: {keep: {daily: 7}}}", Some("the fleet has no cluster dock")),
+        ("{clusters: {env: prod}, at_least: 3}", Some("it finds 2 clusters, and wants at least 3")),
+        ("{clusters: {}, expect: {keep: {hourly: 48}}}", Some("quay gets hourly: 0, and not 48")),
+        (
+            "{clusters: {env: x}, expect: {keep: {daily: 1}}}",
+            Some("it finds 0 clusters, and wants at least 1"),
+        ),
+    ] {
+        let tested = parse(&format!("{FLEET}tests:\n  - {test}\n")).unwrap().test(&state);
+        let expected = fails.map(|why| format!("f.yaml line 15: the test fails: {why}"));
+        assert_eq!(tested.err().map(|error| error.message().to_owned()), expected);
+    }
+}
+
+/// The reader names the keys that it takes when it refuses one.
+#[test]
+fn the_schema_has_the_keys_that_are_read() {
+    let schema: serde_json::Value = serde_json::from_str(SCHEMA).unwrap();
+    let test = |test| format!("version: 1\npolicies: []\ntests: [{test}]");
+    for (place, text) in [
+        ("", "x: 1".to_owned()),
+        ("/definitions/policy", "version: 1\npolicies: [{x: 1}]".to_owned()),
+        ("/definitions/keep", one("{}", "{x: 1}")),
+        ("/definitions/test", test("{x: 1}")),
+        ("/definitions/test/properties/expect", test("{expect: {x: 1}}")),
+    ] {
+        let refused = parse(&text).unwrap_err();
+        let taken = refused.split(" takes ").nth(1).unwrap().split(';').next().unwrap();
+        let taken: std::collections::BTreeSet<&str> = taken.split(", ").collect();
+        let keys = schema.pointer(&format!("{place}/properties")).unwrap().as_object().unwrap();
+        assert_eq!(taken, keys.keys().map(String::as_str).collect(), "{place}");
+    }
+    assert_eq!(schema["properties"]["policies"]["maxItems"], limits::POLICIES_MAX);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 2000,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(7),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn a_spoilt_file_is_refused_with_a_line_or_is_one_that_the_fleet_takes(
+        edits in prop::collection::vec((0..FLEET.len(), 0..3_usize, "[-:{}\\[\\],&*!#\"' \n0-9a-z]{0,3}"), 1..4),
+    ) {
+        let mut text = FLEET.to_owned();
+        for (at, length, new) in edits {
+            text.replace_range(at.min(text.len())..(at + length).min(text.len()), &new);
+        }
+        match parse(&text) {
+            Ok(file) => prop_assert!(file.policies.are_valid(), "{text}"),
+            Err(refused) => prop_assert!(refused.starts_with("f.yaml line "), "{refused}"),
+        }
+    }
+}

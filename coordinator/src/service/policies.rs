@@ -1,0 +1,208 @@
+//! Policies and labels: what is kept of which clusters.
+
+mod verdicts;
+
+use std::sync::Arc;
+
+use coordinator_core::limits::LABEL_BYTES_MAX;
+use coordinator_core::{Command, Outcome, SetLabels, SetPolicies};
+use futures::FutureExt;
+use proto::identity::Role;
+use proto::v1::policies_server::Policies;
+use proto::{ApiError, v1};
+use proto_types::{Code, LogIndex};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::fleet::cluster_by_name;
+use super::{ReceiverStreamOf, Shared, convert};
+use crate::policy_file::PolicyFile;
+use crate::raft::Published;
+use verdicts::Change;
+
+/// Messages between the judging of points and the network.
+const MESSAGES_IN_FLIGHT: usize = 64;
+
+/// The `Policies` service.
+pub(crate) struct PoliciesService(pub(crate) Shared);
+
+/// A file whose tests hold in this state.
+fn tested(file: Option<&v1::PolicyFile>, view: &Published) -> Result<PolicyFile, ApiError> {
+    let file = file.ok_or_else(|| convert::invalid("file: give a policy file"))?;
+    let file = PolicyFile::parse(&file.name, &file.text)?;
+    file.test(&view.state)?;
+    Ok(file)
+}
+
+impl Shared {
+    async fn change_retention(
+        &self,
+        write_id: Option<&v1::WriteId>,
+        command: Command,
+    ) -> Result<(v1::RetentionChange, Published), ApiError> {
+        let outcome = self.write(write_id, command).await?;
+        let Outcome::RetentionSet { act, withdrawn } = outcome else {
+            return Err(super::unexpected(&outcome));
+        };
+        let view = self.view(false).await?;
+        let now = self.raft.log_time_now().await;
+        let row = view.state.acts().find(|(number, _)| Some(*number) == act);
+        let due = row.and_then(|(_, row)| view.state.due(row, now));
+        let change = v1::RetentionChange {
+            act: act.map_or(0, LogIndex::get),
+            due_ms: due.map_or(0, proto_types::LogTime::as_millis),
+            withdrawn_act: withdrawn.map_or(0, LogIndex::get),
+        };
+        Ok((change, view))
+    }
+
+    async fn label_cluster(
+        &self,
+        message: v1::LabelClusterRequest,
+    ) -> Result<v1::LabelClusterResponse, ApiError> {
+        let cluster = cluster_by_name(&self.view(false).await?, &message.cluster_name)?.id;
+        let (set, remove) =
+            (message.set.into_iter().collect(), message.remove.into_iter().collect());
+        let command = SetLabels { cluster, set, remove };
+        if command.set.is_empty() && command.remove.is_empty() {
+            return Err(convert::invalid("set, remove: name a label"));
+        }
+        if let Some(key) = command.remove.iter().find(|key| command.set.contains_key(*key)) {
+            return Err(convert::invalid(format!("the label {key:?} is both set and removed")));
+        }
+        let texts = command.set.iter().flat_map(<[&String; 2]>::from).chain(&command.remove);
+        if texts.map(|text| text.len() + 2).sum::<usize>() > 2 * LABEL_BYTES_MAX {
+            return Err(convert::invalid(format!("labels take {LABEL_BYTES_MAX} bytes at most")));
+        }
+        let command = Command::SetLabels(Box::new(command));
+        let (change, view) = self.change_retention(message.write_id.as_ref(), command).await?;
+        let waiting = view.state.labels_waiting(&cluster).map(|(_, labels)| labels);
+        let labels = waiting.or(view.state.cluster(&cluster).map(|cluster| &cluster.labels));
+        let labels = labels.into_iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
+        Ok(v1::LabelClusterResponse { change: Some(change), labels })
+    }
+
+    async fn judge_points(
+        &self,
+        message: v1::JudgePointsRequest,
+    ) -> Result<ReceiverStreamOf<v1::JudgePointsResponse>, ApiError> {
+        use v1::judge_points_request::Change as Asked;
+        let view = self.view(message.stale).await?;
+        let change = match &message.change {
+            None => Change::None,
+            Some(Asked::File(file)) => Change::Policies(tested(Some(file), &view)?.policies.into()),
+            Some(Asked::Act(act)) => Change::of_act(&view.state, LogIndex::new(*act))?,
+        };
+        let mut clusters: Vec<_> = match message.cluster_name.as_str() {
+            "" => view.state.clusters().collect(),
+            name => vec![cluster_by_name(&view, name)?],
+        };
+        clusters.retain(|cluster| change.is_about(cluster));
+        clusters.sort_by_key(|cluster| &cluster.name);
+        let clusters: Vec<_> = clusters.into_iter().map(|cluster| cluster.id).collect();
+        let head = v1::JudgePointsResponse {
+            read: Some(self.read_info(&view, message.stale)),
+            frozen: view.state.time_is_frozen(),
+            ..Default::default()
+        };
+        let (now, env) = (self.raft.log_time_now().await, self.env.clone());
+        let (sender, receiver) = tokio::sync::mpsc::channel(MESSAGES_IN_FLIGHT);
+        let send = async move {
+            sender.send(Ok(head)).await.ok()?;
+            for cluster in clusters {
+                let (state, change) = (view.state.clone(), change.clone());
+                let judge = move || change.judge(&state, &cluster, now, message.points);
+                let Ok(answers) = env.blocking("judge-points", judge).await else {
+                    let error = ApiError::new(Code::Internal, "the points could not be judged");
+                    return sender.send(Err(error.into())).await.ok();
+                };
+                for answer in answers {
+                    sender.send(Ok(answer)).await.ok()?;
+                }
+            }
+            Some(())
+        };
+        self.env.spawn.task("judge-points", send.map(drop).boxed());
+        Ok(ReceiverStream::new(receiver))
+    }
+}
+
+#[tonic::async_trait]
+impl Policies for PoliciesService {
+    async fn get_policies(
+        &self,
+        request: Request<v1::GetPoliciesRequest>,
+    ) -> Result<Response<v1::GetPoliciesResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("see the policies", Role::Viewer)?;
+            let stale = request.get_ref().stale;
+            let view = self.0.view(stale).await?;
+            let state = &view.state;
+            let (in_force, waiting) = (state.in_force(), state.policies_waiting());
+            Ok(v1::GetPoliciesResponse {
+                read: Some(self.0.read_info(&view, stale)),
+                in_force: state.policies().map(|policies| verdicts::set(state, policies)),
+                applied_by: in_force.map(|in_force| in_force.by.clone()).unwrap_or_default(),
+                since_ms: in_force.map_or(0, |in_force| in_force.since.as_millis()),
+                waiting: waiting.map(|(_, policies)| verdicts::set(state, policies)),
+                act: waiting.map_or(0, |(act, _)| act.get()),
+                frozen: state.time_is_frozen(),
+            })
+        };
+        self.0.answer("GetPolicies", work).await
+    }
+
+    async fn check_policies(
+        &self,
+        request: Request<v1::CheckPoliciesRequest>,
+    ) -> Result<Response<v1::CheckPoliciesResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("check a policy file", Role::Viewer)?;
+            let view = self.0.view(false).await?;
+            let file = tested(request.get_ref().file.as_ref(), &view)?;
+            Ok(v1::CheckPoliciesResponse {
+                policies: Some(verdicts::set(&view.state, &file.policies)),
+                tests: u32::try_from(file.tests()).unwrap_or(u32::MAX),
+            })
+        };
+        self.0.answer("CheckPolicies", work).await
+    }
+
+    async fn apply_policies(
+        &self,
+        request: Request<v1::ApplyPoliciesRequest>,
+    ) -> Result<Response<v1::RetentionChange>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("apply policies", Role::Admin)?;
+            let message = request.get_ref();
+            let file = tested(message.file.as_ref(), &self.0.view(false).await?)?;
+            let command = Command::SetPolicies(SetPolicies { policies: Arc::new(file.policies) });
+            Ok(self.0.change_retention(message.write_id.as_ref(), command).await?.0)
+        };
+        self.0.answer("ApplyPolicies", work).await
+    }
+
+    async fn label_cluster(
+        &self,
+        request: Request<v1::LabelClusterRequest>,
+    ) -> Result<Response<v1::LabelClusterResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("change a cluster's labels", Role::Admin)?;
+            self.0.label_cluster(request.into_inner()).await
+        };
+        self.0.answer("LabelCluster", work).await
+    }
+
+    type JudgePointsStream = ReceiverStreamOf<v1::JudgePointsResponse>;
+
+    async fn judge_points(
+        &self,
+        request: Request<v1::JudgePointsRequest>,
+    ) -> Result<Response<Self::JudgePointsStream>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("see which points stay", Role::Viewer)?;
+            self.0.judge_points(request.into_inner()).await
+        };
+        self.0.answer("JudgePoints", work).await
+    }
+}

@@ -1,0 +1,140 @@
+//! Policies, and what they make of a cluster's points, as messages. Pure.
+
+use std::sync::Arc;
+
+use coordinator_core::{Cluster, DelayedAct, Labels, Plan, Policies, Policy, Refusal, State};
+use proto::{ApiError, v1};
+use proto_types::{ClusterId, LogIndex, LogTime};
+
+use crate::service::convert;
+
+/// Points in one message: some hundred bytes each.
+const POINTS_AT_ONCE: usize = 1000;
+
+/// What is supposed to be otherwise.
+#[derive(Debug, Clone)]
+pub(super) enum Change {
+    None,
+    Policies(Arc<Policies>),
+    Labels(ClusterId, Labels),
+}
+
+impl Change {
+    pub(super) fn of_act(state: &State, act: LogIndex) -> Result<Self, ApiError> {
+        match state.acts().find(|(number, _)| *number == act).map(|(_, row)| &row.what) {
+            Some(DelayedAct::SetPolicies { policies }) => Ok(Self::Policies(policies.clone())),
+            Some(DelayedAct::SetLabels { cluster, labels }) => {
+                Ok(Self::Labels(*cluster, labels.clone()))
+            }
+            Some(_) => Err(convert::invalid(format!("act {act} is of no policy and no label"))),
+            None => {
+                let refusal = Refusal::ActUnknown { act };
+                Err(ApiError::new(refusal.code(), refusal.to_string()))
+            }
+        }
+    }
+
+    pub(super) fn is_about(&self, cluster: &Cluster) -> bool {
+        !matches!(self, Self::Labels(other, _) if *other != cluster.id)
+    }
+
+    /// The cluster's verdict, and after it those of its points where they are asked for.
+    pub(super) fn judge(
+        &self,
+        state: &State,
+        cluster: &ClusterId,
+        now: LogTime,
+        with_points: bool,
+    ) -> Vec<v1::JudgePointsResponse> {
+        let Some(cluster) = state.cluster(cluster) else { return Vec::new() };
+        let (then, keeps_less) = match self {
+            Self::None => (None, false),
+            Self::Policies(policies) => (
+                Some((Some(&**policies), &cluster.labels)),
+                state.policies_keep_less(policies, cluster),
+            ),
+            Self::Labels(_, labels) => {
+                (Some((state.policies(), labels)), state.labels_keep_less(labels, cluster))
+            }
+        };
+        let verdicts = match then {
+            Some((policies, labels)) => state.verdicts_by(cluster, Plan::of(policies, labels), now),
+            None => state.verdicts(cluster, now),
+        };
+        let (bundles_freed, bytes_freed) = verdicts.freed();
+        let runs = verdicts.runs().into_iter();
+        let verdict = v1::ClusterVerdict {
+            cluster: cluster.name.clone(),
+            now: Some(promise(state.policies(), &cluster.labels)),
+            then: then.map(|(policies, labels)| promise(policies, labels)),
+            keeps_less,
+            points: verdicts.all().count() as u64,
+            points_going: verdicts.going().count() as u64,
+            going: runs
+                .map(|r| v1::PointRun { first: r.first.get(), last: r.last.get() })
+                .collect(),
+            bundles_freed,
+            bytes_freed,
+        };
+        let points = if with_points { verdicts.in_words() } else { Vec::new() };
+        let points = points.into_iter().rev().map(|(point, stays, reasons)| v1::PointVerdict {
+            sequence: point.sequence.get(),
+            committed_ms: point.committed.as_millis(),
+            stays,
+            reasons,
+        });
+        let points: Vec<_> = points.collect();
+        let first = v1::JudgePointsResponse { cluster: Some(verdict), ..Default::default() };
+        let more = points.chunks(POINTS_AT_ONCE).map(|points| v1::JudgePointsResponse {
+            points: points.to_vec(),
+            ..Default::default()
+        });
+        std::iter::once(first).chain(more).collect()
+    }
+}
+
+fn rules(policy: &Policy) -> impl Iterator<Item = (usize, v1::KeepRule)> {
+    policy.keep.rules().map(|(rule, number)| {
+        let (name, line) = (policy.name.clone(), policy.lines[rule as usize]);
+        (rule as usize, v1::KeepRule { rule: rule.as_str().to_owned(), number, policy: name, line })
+    })
+}
+
+fn promise(policies: Option<&Policies>, labels: &Labels) -> v1::Promise {
+    let naming = policies.into_iter().flat_map(|policies| policies.naming(labels));
+    let mut all: Vec<_> = naming.flat_map(rules).collect();
+    all.sort_by_key(|(order, rule)| (*order, std::cmp::Reverse(rule.number)));
+    let (time_zone, points_most) = match Plan::of(policies, labels) {
+        Plan::Everything => (String::new(), 0),
+        Plan::Rules(keep, zone) => (zone.name().to_owned(), keep.points_most()),
+    };
+    v1::Promise {
+        labels: labels.clone().into_iter().collect(),
+        time_zone,
+        rules: all.into_iter().map(|(_, rule)| rule).collect(),
+        points_most,
+    }
+}
+
+pub(super) fn set(state: &State, policies: &Policies) -> v1::PolicySet {
+    let policy = |policy: &Policy| {
+        let terms = policy.clusters.0.iter().map(|(key, term)| v1::LabelTerm {
+            key: key.clone(),
+            values: term.values.iter().cloned().collect(),
+            negated: term.is_negated,
+        });
+        v1::Policy {
+            name: policy.name.clone(),
+            selector: terms.collect(),
+            keep: rules(policy).map(|(_, rule)| rule).collect(),
+            clusters: state.clusters().filter(|c| policy.clusters.names(&c.labels)).count() as u64,
+        }
+    };
+    let unnamed = state.clusters().filter(|c| policies.naming(&c.labels).next().is_none());
+    v1::PolicySet {
+        file: policies.file.clone(),
+        time_zone: policies.zone.name().to_owned(),
+        policies: policies.list.iter().map(policy).collect(),
+        unnamed_clusters: unnamed.count() as u64,
+    }
+}

@@ -1,0 +1,209 @@
+//! Points go by policies: from the catalog, from every disk and from the bucket. What stays comes back.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use proto::identity::Role;
+use proto::v1;
+use proto_types::{BundleId, Code};
+use serde_json::{Value, json};
+use tests::fleet::NODES;
+use tests::points::noise;
+use tests::tree::{Tree, assert_same};
+use tests::wait::until_so;
+use tests::{Agent, Answer, Cli, Fleet, RawCluster, S3, Settings, until};
+
+use crate::bucket::{is_settled, moved};
+use crate::restart::bundles_of;
+
+/// Whatever time of day the test runs at, the last two points stay, and no others.
+const LAST_TWO: &str =
+    "version: 1\npolicies:\n  - name: all\n    clusters: {}\n    keep: {last: 2, yearly: 1}\n";
+
+pub(crate) fn text(path: &Path) -> &str {
+    path.to_str().expect("test paths are UTF-8")
+}
+
+/// Points go as soon as they may.
+pub(crate) fn without_grace(fleet: &Fleet, node: u64) {
+    fleet.node(node).edit_config("[limits]", "[retention]\ngrace_seconds = 0\n[limits]");
+}
+
+/// A fleet that is founded with [`LAST_TWO`].
+async fn founded(more: &str) -> Fleet {
+    let settings =
+        Settings { snapshot_every_entries: 20, snapshot_keep_entries: 2, ..Settings::default() };
+    let mut fleet = Fleet::prepare(settings).await;
+    for id in NODES {
+        let node = fleet.node(id);
+        std::fs::write(node.directory().join("first.yaml"), LAST_TWO).expect("written");
+        node.edit_config("[raft]", &format!("policy = \"first.yaml\"\n{more}[raft]"));
+        without_grace(&fleet, id);
+    }
+    fleet.start_all();
+    fleet.ready().await;
+    until_so("the policy counts", async || {
+        fleet.admin_cli().json(&["policy", "show"]).await["in_force"]["file"] == "first.yaml"
+    })
+    .await;
+    fleet
+}
+
+/// Oldest first.
+pub(crate) async fn numbers(cli: &Cli, cluster: &str) -> Vec<u64> {
+    let points = cli.json(&["backup", "list", "--cluster", cluster]).await;
+    let points = points.as_array().expect("a list").iter().rev();
+    points.filter_map(|point| point["sequence"].as_u64()).collect()
+}
+
+pub(crate) async fn until_left(cli: &Cli, cluster: &str, left: &[u64]) {
+    until_so(&format!("points {left:?} are left"), async || numbers(cli, cluster).await == left)
+        .await;
+}
+
+/// All that the points of the cluster need.
+async fn needed(fleet: &Fleet, node: u64) -> BTreeSet<BundleId> {
+    let (viewer, mut all) = (fleet.operator(Role::Viewer), BTreeSet::new());
+    for number in numbers(&fleet.admin_cli(), "harbour").await {
+        let which = Some(v1::get_point_request::Which::Sequence(number));
+        let request = v1::GetPointRequest { cluster_name: "harbour".into(), which, stale: false };
+        let found = viewer.catalog(&fleet.address(node)).get_point(request).await.answer();
+        all.extend(bundles_of(&found.expect("it is there").point.expect("a point")));
+    }
+    all
+}
+
+pub(crate) async fn until_disks_hold_what_is_needed(fleet: &Fleet) {
+    let needed = needed(fleet, fleet.running()[0]).await;
+    for node in fleet.running().into_iter().map(|node| fleet.node(node)) {
+        let wanted: BTreeSet<PathBuf> = needed.iter().map(|id| node.bundle_path(*id)).collect();
+        until_so("a disk has what is needed and no more", async || {
+            node.bundle_files().into_iter().collect::<BTreeSet<_>>() == wanted
+        })
+        .await;
+    }
+}
+
+/// A point whose one large file is another, and what the source holds then.
+pub(crate) async fn change(agent: &Agent, number: u64) -> Tree {
+    std::fs::write(agent.source.join("large"), noise(40_000, number)).expect("written");
+    assert_eq!(agent.backup().await, number);
+    Tree::read(&agent.source)
+}
+
+pub(crate) async fn assert_restores(fleet: &Fleet, agent: &Agent, number: u64, expected: &Tree) {
+    let to = tempfile::tempdir_in(fleet.directory()).expect("a directory");
+    let _ = agent.restore(&["--point", &number.to_string()], to.path()).await.success();
+    assert_same(expected, &Tree::read(to.path()));
+}
+
+async fn agent_of(fleet: &Fleet) -> Agent {
+    let source = fleet.scratch("source");
+    std::fs::write(source.join("lasting"), "from the first point on\n").expect("written");
+    Agent::enrol(fleet, "harbour", &source, &[]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back() {
+    let mut fleet = founded("").await;
+    let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
+    // In a large fleet somebody always uploads.
+    let busy = RawCluster::register(&fleet, "busy").await;
+    let _upload = busy.open_upload(&fleet.address(1)).await.expect("a lease");
+    let mut trees = vec![change(&agent, 1).await, change(&agent, 2).await];
+    cli.json(&["backup", "hold", "harbour@2", "--until", "1h"]).await;
+    trees.push(change(&agent, 3).await);
+    let request = v1::OpenReadLeaseRequest {
+        write_id: Some(fleet.operator(Role::Admin).write_id()),
+        cluster_name: "harbour".to_owned(),
+        sequence: 3,
+        purpose: v1::ReadPurpose::Export.into(),
+        ttl_ms: 600_000,
+    };
+    let reader = fleet.operator(Role::Admin);
+    let lease = reader.catalog(&fleet.address(1)).open_read_lease(request).await.answer();
+    let lease_id = lease.expect("a lease").lease_id;
+    for number in 4..=7 {
+        trees.push(change(&agent, number).await);
+    }
+    until_left(&cli, "harbour", &[2, 3, 6, 7]).await;
+    until_disks_hold_what_is_needed(&fleet).await;
+    let shown = cli.json(&["policy", "show", "--cluster", "harbour", "--points"]).await;
+    let why = |at: usize| shown["cluster"]["verdicts"][at]["reasons"][0].as_str().expect("words");
+    assert_eq!(
+        [why(0), why(1), why(2)],
+        ["the newest point", "one of the last 2", "being read: export"]
+    );
+    assert!(why(3).starts_with("held until"), "{shown}");
+
+    // The leader is killed and away while more go; it comes back by a snapshot in which points have gaps.
+    let away = fleet.leader().await;
+    fleet.node_mut(away).kill();
+    let request = v1::EndReadLeaseRequest { write_id: Some(reader.write_id()), lease_id };
+    until("the lease is given back", async || {
+        let address = fleet.address(Fleet::others(away)[0]);
+        reader.catalog(&address).end_read_lease(request.clone()).await.ok()
+    })
+    .await;
+    for number in 8..=14 {
+        trees.push(change(&agent, number).await);
+    }
+    until_left(&cli, "harbour", &[2, 13, 14]).await;
+    // What began before a node did may have lost its claims there.
+    let mut busy = busy;
+    busy.become_another();
+    busy.open_session(&fleet.address(Fleet::others(away)[0])).await.expect("its uploads end");
+    fleet.start_node(away).await;
+    fleet.caught_up(away).await;
+    until_disks_hold_what_is_needed(&fleet).await;
+    for number in [2_u8, 13, 14] {
+        assert_restores(&fleet, &agent, number.into(), &trees[usize::from(number) - 1]).await;
+    }
+    let to = fleet.scratch("never");
+    let gone = agent.restore(&["--point", "3"], &to).await;
+    gone.assert_refused("a point that went", Code::PointNotFound, &["policy may have let it go"]);
+    let early = agent.restore(&["--at", "2020-01-01"], &to).await;
+    early.assert_refused("a time before all", Code::PointNotFound, &["--point harbour@2"]);
+    let audit = cli.json(&["audit", "list", "--act", "remove-points"]).await.to_string();
+    assert!(audit.contains("point: 1") || audit.contains("points: 1"), "{audit}");
+    assert_eq!(cli.json(&["finding", "list"]).await.to_string().matches("bundle").count(), 0);
+
+    // A snapshot brings its policy, whatever the new fleet was founded with.
+    let snapshot = fleet.scratch("files").join("all.snapshot");
+    cli.json(&["snapshot", "save", text(&snapshot), "--include-bundles"]).await;
+    fleet.stop_all().await;
+    for id in NODES {
+        std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
+        fleet.node(id).edit_config("policy = \"first.yaml\"", "");
+    }
+    fleet.start_all();
+    fleet.ready().await;
+    let key = fleet.recovery_files();
+    cli.json(&["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)]).await;
+    assert_eq!(cli.json(&["policy", "show"]).await["in_force"]["file"], "first.yaml");
+    assert_restores(&fleet, &agent, 2, &trees[1]).await;
+    assert_eq!(numbers(&cli, "harbour").await, [2, 13, 14]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invariant_b2_points_that_go_leave_the_bucket() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let s3 = S3::start(directory.path());
+    let fleet = founded(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
+    let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
+    change(&agent, 1).await;
+    cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
+    for number in 2..=4 {
+        change(&agent, number).await;
+    }
+    let last = change(&agent, 5).await;
+    until_left(&cli, "harbour", &[4, 5]).await;
+    let status: Value =
+        moved(&fleet, "all is deleted", |status| is_settled(status, "bucket")).await;
+    assert_eq!(status["objects_to_delete"], json!(0));
+    let needed = needed(&fleet, 1).await;
+    let objects = crate::bucket::objects(&s3);
+    assert_eq!(objects.len(), needed.len(), "{objects:?}");
+    assert!(needed.iter().all(|id| objects.iter().any(|name| name.contains(&id.to_string()))));
+    assert_restores(&fleet, &agent, 5, &last).await;
+}

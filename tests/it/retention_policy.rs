@@ -1,0 +1,188 @@
+//! The verbs of policies and labels, as admins use them; and the first policy of a released fleet.
+
+use std::path::Path;
+
+use proto::identity::{Party as Who, Role};
+use proto_types::Code;
+use serde_json::json;
+use tests::fleet::NODES;
+use tests::founded::{Founded, Host};
+use tests::skip::{faketime, skip};
+use tests::wait::until_so;
+use tests::{Agent, Cli, Fleet, Settings, released, until};
+
+use crate::retention::{
+    assert_restores, change, numbers, text, until_disks_hold_what_is_needed, until_left,
+    without_grace,
+};
+
+const FLEET: &str = "\
+version: 1
+time_zone: Europe/Berlin
+policies:
+  - name: everywhere
+    clusters: {}
+    keep: {last: 1, yearly: 1}
+  - name: production
+    clusters: {env: prod}
+    keep: {last: 2, yearly: 1}
+tests:
+  - cluster: harbour
+    expect: {keep: {last: 2}}
+";
+
+fn operator(fleet: &Fleet, name: &str, role: Role) -> Cli {
+    let files = fleet.pki.issue(name, Who::Operator { name: name.to_owned(), role });
+    Cli::for_fleet(&fleet.scratch(name), &fleet.addresses(), &files)
+}
+
+async fn for_people(cli: &Cli, arguments: &[&str]) -> String {
+    let said = Cli::finish(cli.command_for_people(arguments)).await.success().stdout;
+    said.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compatibility_a_released_fleet_keeps_all_until_two_admins_and_three_days_say_otherwise() {
+    let test = "compatibility_a_released_fleet_keeps_*";
+    if let Err(why) = faketime() {
+        return skip(test, &why);
+    }
+    let directory = tempfile::tempdir().expect("a directory");
+    for old in released::programs(test, directory.path()) {
+        first_policy_after(&old).await;
+    }
+}
+
+async fn first_policy_after(old: &Path) {
+    // So that the released program has written points into snapshots of its state.
+    let settings =
+        Settings { snapshot_every_entries: 10, snapshot_keep_entries: 2, ..Settings::default() };
+    let mut fleet = Fleet::prepare(settings).await;
+    NODES.into_iter().for_each(|id| fleet.node_mut(id).run_by(old));
+    fleet.start_all();
+    fleet.ready().await;
+    let (ann, bo) = (operator(&fleet, "ann", Role::Admin), operator(&fleet, "bo", Role::Admin));
+    let source = fleet.scratch("source");
+    let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
+    let agent = Agent::enrol_by(ann.by(old), &fleet, "harbour", &source, &tables).await;
+    std::fs::write(source.join("lasting"), "from the first point on\n").expect("written");
+    for number in 1..=3 {
+        change(&agent, number).await;
+    }
+    let fourth = change(&agent, 4).await;
+    assert_eq!(agent.backup().await, 5, "one that says only that nothing changed");
+    let file = fleet.scratch("files").join("fleet.yaml");
+    std::fs::write(&file, FLEET).expect("written");
+    let (file, label) = (text(&file), ["cluster", "label", "harbour", "env=prod"]);
+    for node in NODES {
+        if node == 3 && old != tests::binary::strongroom() {
+            fleet.lead(1).await;
+            let early = ann.run(&label).await;
+            early.assert_refused("one is still old", Code::LevelTooLow, &[]);
+        }
+        assert!(fleet.node_mut(node).stop().await.success());
+        fleet.node_mut(node).run_by(&tests::binary::strongroom());
+        without_grace(&fleet, node);
+        fleet.start_node(node).await;
+        fleet.caught_up(node).await;
+    }
+    until_so("the level rises", async || fleet.status(1).await.level >= 7).await;
+    assert!(for_people(&ann, &["policy", "show"]).await.starts_with("no policy: every point"));
+
+    let failed = ann.run(&["policy", "apply", file]).await;
+    let said = ["fleet.yaml line 11: the test fails: harbour gets last: 1, and not 2"];
+    failed.assert_refused("a label is missing", Code::InvalidConfig, &said);
+    let other = operator(&fleet, "otto", Role::Operator);
+    other.run(&label).await.assert_refused("no admin", Code::PermissionDenied, &[]);
+    assert_eq!(ann.json(&label).await["counts"], true);
+    assert!(for_people(&other, &["policy", "check", file]).await.ends_with("1 test passed"));
+    let refused = other.run(&["policy", "apply", file]).await;
+    refused.assert_refused("no admin", Code::PermissionDenied, &[]);
+    let diff = other.json(&["policy", "diff", file]).await;
+    assert_eq!(
+        (&diff["keeps_less"], &diff["clusters"][0]["going"]),
+        (&json!(true), &json!([[1, 3]]))
+    );
+    let diff =
+        for_people(&other, &["policy", "diff", file, "--cluster", "harbour", "--points"]).await;
+    assert!(diff.contains("everything -> last: 2, yearly: 1 5 3 1-3"), "{diff}");
+    assert!(diff.contains("(point 5) is newer in the same year"), "{diff}");
+
+    let applied = ann.json(&["policy", "apply", file]).await;
+    assert_eq!((&applied["counts"], &applied["due"]), (&json!(false), &json!(null)));
+    let act = applied["act"].to_string();
+    assert_eq!(bo.json(&["pending", "show", &act]).await["points_going"], 3);
+    let own = ann.run(&["pending", "approve", &act]).await;
+    own.assert_refused("her own", Code::PermissionDenied, &[]);
+    assert!(for_people(&bo, &["pending", "approve", &act]).await.contains("3 points would go"));
+    // A fleet that was off believes a day at a time.
+    for day in 1..=4 {
+        assert_eq!(numbers(&ann, "harbour").await, [1, 2, 3, 4, 5]);
+        fleet.stop_all().await;
+        NODES.into_iter().for_each(|id| fleet.node_mut(id).set_clock_ahead(23 * day));
+        fleet.start_all();
+        fleet.ready().await;
+        // An entry, so that the log knows of that day.
+        until("it writes", async || {
+            (ann.run(&["cluster", "label", "harbour", &format!("day={day}")]).await.exit == 0)
+                .then_some(())
+        })
+        .await;
+    }
+    until_left(&ann, "harbour", &[4, 5]).await;
+    until_disks_hold_what_is_needed(&fleet).await;
+    // The released agent and command line go on.
+    assert_restores(&fleet, &agent, 5, &fourth).await;
+    let sixth = change(&agent, 6).await;
+    until_left(&ann, "harbour", &[5, 6]).await;
+    assert_restores(&fleet, &agent, 6, &sixth).await;
+
+    let shown = for_people(&other, &["policy", "show", "--cluster", "harbour"]).await;
+    assert!(
+        shown.contains("last: 2 production fleet.yaml line 9 1 of everywhere (line 6)"),
+        "{shown}"
+    );
+    let lost = ann.json(&["cluster", "label", "harbour", "env-"]).await;
+    assert_eq!(
+        (&lost["counts"], &lost["diff"]["clusters"][0]["going"]),
+        (&json!(false), &json!([[5, 5]]))
+    );
+    assert_eq!(ann.json(&["cluster", "list"]).await[0]["labels"]["env"], "prod");
+    assert_eq!(ann.json(&label).await["withdrawn_act"], lost["act"]);
+    std::fs::write(file, FLEET.replace("last: 2", "last: 3")).expect("written");
+    assert_eq!(ann.json(&["policy", "apply", file]).await["counts"], true, "it keeps more");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_a_new_fleet_has_its_policy_and_its_only_admin_needs_nobody() {
+    let mut founded = Founded::prepare(|root| vec![Host::on_loopback(root, 1)]).await;
+    let file = founded.directory().join("fleet.yaml");
+    std::fs::write(&file, FLEET.replace("keep: {last: 1,", "rpo: 1h\n    keep: {"))
+        .expect("written");
+    let refused = founded.init(&["--policy", text(&file)]).await;
+    refused.assert_refused("a key of later", Code::InvalidConfig, &["fleet.yaml line 6", "rpo"]);
+    assert!(!founded.hosts[0].directory().exists());
+    let made = founded.init(&["--policy", "default"]).await.success().json();
+    assert!(made["keeps"].as_str().is_some_and(|keeps| keeps.contains("daily: 30")), "{made}");
+    founded.hosts[0].start();
+    founded.serves().await;
+    let key = "11".repeat(32);
+    founded.json(0, &["cluster", "register", "harbour", "--signing-key", &key]).await;
+    let shown = until("the policy counts and the first admin is known", async || {
+        let shown = founded.json(0, &["policy", "show", "--cluster", "harbour"]).await;
+        let operators = founded.json(0, &["operator", "list"]).await.to_string();
+        (!shown["in_force"].is_null() && operators.contains("admin")).then_some(shown)
+    })
+    .await;
+    assert_eq!(shown["cluster"]["now"]["keep"]["within"], 2 * 86_400);
+    // As Windows saves it.
+    let less = FLEET.replace("last: 2}", "last: 1}").replace('\n', "\r\n");
+    let less = format!("\u{feff}{less}");
+    std::fs::write(&file, less.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
+        .expect("written");
+    let offline = Cli::alone().json(&["policy", "check", "--offline", text(&file)]).await;
+    assert_eq!((&offline["tests"], &offline["tests_run"]), (&json!(1), &json!(false)));
+    let applied = founded.json(0, &["policy", "apply", text(&file)]).await;
+    assert!(applied["counts"] == false && applied["due"].is_string(), "{applied}");
+    assert_eq!(founded.json(0, &["pending", "list"]).await["acts"][0]["due"], applied["due"]);
+}
