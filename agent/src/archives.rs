@@ -21,7 +21,7 @@ pub(crate) use point::{Share, fit, keep};
 pub(crate) use server::{Answer, Request, Server, Token};
 pub use server::{Endpoint, ServerError};
 pub(crate) use spool::Spool;
-pub(crate) use taken::{ABOUT, ITEMS, KEYS, Record, TOKEN, Taken, attribute};
+pub(crate) use taken::{ABOUT, ITEMS, KEYS, Record, TOKEN, Taken, attribute, file_of, is_snapshot};
 pub use taken::{about, is_record_of};
 pub(crate) use tls::{Addresses, token_of};
 pub use tls::{TlsFiles, read_token};

@@ -1,10 +1,11 @@
-use bundle::{BlobId, FileTime, ItemKind, Location, Piece};
-use proto_types::{ClusterId, Epoch, FleetId, LogTime};
+use bundle::{BlobId, FileTime, ItemKey, ItemKind, Location, Piece, ProofState};
+use proto_types::{ClusterId, Epoch, FleetId, SigningPublicKey};
 
 use super::*;
+use crate::opened::Claims;
 
 /// An item whose content is known by a number.
-pub(super) fn item(source: &str, path: &str, kind: ItemKind, content: u8) -> Item {
+pub(crate) fn item(source: &str, path: &str, kind: ItemKind, content: u8) -> Item {
     Item {
         key: ItemKey { source: source.to_owned(), path: path.as_bytes().to_vec() },
         kind,
@@ -48,9 +49,27 @@ fn info(sequence: u64, lineage: u32, manifest: u8, base: Option<u8>) -> PointInf
     }
 }
 
+/// A point with a manifest of its own, which follows that of the point before it; `menu`: the content of its one file.
+fn seen(number: u8, menu: Option<u8>) -> Seen {
+    let items = menu.map(|content| item("files", "menu", ItemKind::File, content));
+    Seen {
+        info: info(number.into(), 1, number, None),
+        items: Items::full(items.into_iter().collect()),
+        proofs: vec![Proof { source: "files".to_owned(), state: ProofState::Proved }],
+        predecessor: Some(BundleId::from_bytes([number - 1; 32])),
+    }
+}
+
+/// Of points, oldest first.
+fn timeline_of(points: impl DoubleEndedIterator<Item = Seen>) -> Timeline {
+    let mut timeline = Timeline::new(everything());
+    points.rev().for_each(|seen| timeline.add_older(seen));
+    timeline
+}
+
 #[test]
 fn history_says_when_an_item_came_changed_and_went() {
-    // Oldest first: not there, made, the same, changed, its mode too, gone, back under other keys.
+    // Oldest first: not there, made, the same, changed, its mode too, gone, back, under other keys.
     let states: [(u32, Option<(u8, u32)>); 8] = [
         (1, None),
         (1, Some((1, 0o644))),
@@ -61,19 +80,17 @@ fn history_says_when_an_item_came_changed_and_went() {
         (1, Some((2, 0o600))),
         (2, Some((9, 0o600))),
     ];
-    let seen = |(sequence, (lineage, state)): (u64, (u32, Option<(u8, u32)>))| {
+    let timeline = timeline_of((1..9).zip(states).map(|(number, (lineage, state))| {
         let item = state
             .map(|(content, mode)| Item { mode, ..item("files", "menu", ItemKind::File, content) });
-        let items = item.map(|item| (item.key.clone(), item)).into_iter().collect();
-        Seen { info: info(sequence, lineage, 1, None), items: Arc::new(items) }
-    };
-    let mut seen: Vec<Seen> = (1..).zip(states).map(seen).collect();
-    seen.reverse();
-    let found = changes(&seen);
-    assert_eq!((found.len(), found[0].0.key.path.as_slice()), (1, &b"menu"[..]));
-    let number = |place: usize| seen[place].info.sequence.get();
+        let items = Items::full(item.into_iter().collect());
+        Seen { info: info(number.into(), lineage, number, None), items, ..seen(number, None) }
+    }));
+    let found: Vec<_> = timeline.stretches().into_values().collect();
+    assert_eq!((found.len(), found[0][0].item.key.path.as_slice()), (1, &b"menu"[..]));
+    let number = |place: usize| timeline.points[place].info.sequence.get();
     let told: Vec<(Change, u64, u64)> =
-        found[0].1.iter().map(|s| (s.change, number(s.first), number(s.last))).collect();
+        found[0].iter().map(|s| (s.change, number(s.first), number(s.last))).collect();
     assert_eq!(
         told,
         [
@@ -85,40 +102,129 @@ fn history_says_when_an_item_came_changed_and_went() {
             (Change::Added, 2, 3),
         ]
     );
+    assert!((0..8).all(|place| !timeline.follows_gap(place)));
+}
+
+#[test]
+fn history_has_no_exact_time_where_points_are_gone() {
+    let after = |manifest: u8, seen: Seen| Seen {
+        predecessor: Some(BundleId::from_bytes([manifest; 32])),
+        ..seen
+    };
+    // It is said to equal the point that this manifest was sealed for.
+    let unchanged = |number: u8, of: Seen| {
+        let info = info(number.into(), 1, 0, None);
+        Seen {
+            info: PointInfo { manifest: of.info.manifest, statement: Some([0; 64]), ..info },
+            ..of
+        }
+    };
+    let points = [
+        seen(3, Some(1)),
+        seen(4, Some(2)),
+        // 5 and 6 are gone, and may have had it.
+        seen(7, Some(3)),
+        // 8 and 9 are gone, and were equal to 7.
+        after(7, seen(10, Some(4))),
+        // 11 is gone, which had it first.
+        unchanged(12, seen(11, Some(5))),
+        unchanged(20, seen(11, Some(5))),
+    ];
+    let mut timeline = timeline_of(points.into_iter());
+    let second = |time: LogTime| time.as_millis() / 1000;
+    let times = |timeline: &Timeline| {
+        let times = timeline.steps.iter().map(|step| timeline.time_of(step.newer));
+        times.map(|(after, at)| (after.map(second), second(at))).collect::<Vec<_>>()
+    };
+    assert_eq!(times(&timeline), [(Some(10), 12), (None, 10), (Some(4), 7), (None, 4)]);
+    assert!(!timeline.follows_gap(0), "nothing can have changed");
+    assert!(timeline.follows_gap(5), "the oldest is not the first");
+    assert!(!timeline_of([after(0, seen(5, None))].into_iter()).follows_gap(0));
+
+    // What may have been within a time is taken for it.
+    let at = |second: u64| LogTime::from_millis(second * 1000);
+    timeline.keep_within(at(5), Some(at(11)));
+    assert_eq!(times(&timeline), [(Some(10), 12), (None, 10), (Some(4), 7)]);
+    timeline.keep_within(at(8), Some(at(10)));
+    assert_eq!(times(&timeline), [(None, 10)]);
+}
+
+#[test]
+fn history_leads_back_by_no_point_whose_source_failed() {
+    let (failed, unproved) =
+        (ProofState::Failed("away".into()), ProofState::Unproved("slow".into()));
+    let states = [
+        (1, ProofState::Proved),
+        (1, ProofState::Proved),
+        (1, unproved.clone()),
+        (1, failed.clone()),
+        (2, unproved),
+        (2, failed.clone()),
+        (3, failed),
+    ];
+    let timeline = timeline_of((1..8).zip(states).map(|(number, (content, state))| Seen {
+        proofs: vec![Proof { source: "files".to_owned(), state }],
+        ..seen(number, Some(content))
+    }));
+    let (stretches, ways) = (timeline.stretches(), timeline.ways_back());
+    let found: Vec<_> = stretches.values().flatten().map(|stretch| ways.of(stretch)).collect();
+    assert_eq!(found, [WayBack::Failed("away"), WayBack::Unproved(2, "slow"), WayBack::Proved(5)]);
+}
+
+fn key(path: &str) -> ItemKey {
+    ItemKey { source: "files".into(), path: path.as_bytes().to_vec() }
+}
+
+fn files(items: &[(&str, u8)]) -> Vec<Item> {
+    items.iter().map(|(path, content)| item("files", path, ItemKind::File, *content)).collect()
+}
+
+#[test]
+fn history_compares_points_of_one_base_by_their_deltas_alone() {
+    let names: Vec<String> = (0..1000).map(|number| format!("{number:03}")).collect();
+    let base = Items::full(files(&names.iter().map(|name| (name.as_str(), 1)).collect::<Vec<_>>()));
+    let old =
+        Items::delta(files(&[("001", 2), ("002", 2), ("new", 1)]), vec![key("003"), key("004")]);
+    let new = Items::delta(files(&[("002", 2), ("005", 2)]), vec![key("004"), key("006")]);
+    let (old, new) = (old.over(&base), new.over(&base));
+    assert_eq!(old.candidates(&new).count(), 5);
+    let differing = |old: &Items, new: &Items| {
+        let pairs = old.candidates(new).filter_map(|both| Pair::of(both, true, &|_| true));
+        pairs.map(|pair| (pair.item.key, pair.change)).collect::<Vec<_>>()
+    };
+    let expected = [
+        (key("001"), Change::Changed),
+        (key("003"), Change::Added),
+        (key("005"), Change::Changed),
+        (key("006"), Change::Deleted),
+        (key("new"), Change::Deleted),
+    ];
+    assert_eq!(differing(&old, &new), expected);
+    assert_eq!(differing(&old, &Items::full(new.iter().cloned().collect())), expected);
 }
 
 #[test]
 fn a_points_items_are_its_bases_without_the_removed_and_with_its_own() {
-    let signer = SigningPublicKey::from_bytes([3; 32]);
-    let part = |info: &PointInfo, removed: &[&str], items: &[(&str, u8)]| {
-        let key = |path: &&str| ItemKey { source: "files".into(), path: path.as_bytes().to_vec() };
-        let items =
-            items.iter().map(|(path, content)| item("files", path, ItemKind::File, *content));
-        Ok(Part {
-            claims: Claims::expected(info),
-            signer,
-            removed: removed.iter().map(key).collect(),
-            items: Arc::new(items.map(|item| (item.key.clone(), item)).collect()),
-        })
+    let part = |info: &PointInfo, items: Items| {
+        let (claims, signer) = (Claims::expected(info), SigningPublicKey::from_bytes([3; 32]));
+        Ok(Part { claims, signer, predecessor: BundleId::ZERO, proofs: Vec::new(), items })
     };
-    let (full, delta) = (info(1, 1, 1, None), info(2, 1, 2, Some(1)));
-    let mut parts = HashMap::from([
-        (full.manifest, part(&full, &[], &[("a", 1), ("b", 1)])),
-        (delta.manifest, part(&delta, &["a"], &[("b", 2), ("c", 1)])),
+    let (full, delta, lost) = (info(1, 1, 1, None), info(2, 1, 2, Some(1)), info(3, 1, 3, Some(4)));
+    let parts = HashMap::from([
+        (full.manifest, part(&full, Items::full(files(&[("a", 1), ("b", 1)])))),
+        (delta.manifest, part(&delta, Items::delta(files(&[("b", 2), ("c", 1)]), vec![key("a")]))),
+        (lost.manifest, part(&lost, Items::delta(files(&[("d", 1)]), Vec::new()))),
+        (BundleId::from_bytes([4; 32]), Err("it is gone".to_owned())),
     ]);
-    let mut lists = HashMap::new();
-    let mut paths = |info: &PointInfo, parts: &mut HashMap<_, _>| {
-        let items = list(info, parts, &mut lists)?;
-        let paths = items.keys().map(|key| String::from_utf8(key.path.clone()).unwrap());
+    let paths = |info: &PointInfo| {
+        let items = list(info, &parts)?.items;
+        let paths = items.iter().map(|item| String::from_utf8(item.key.path.clone()).unwrap());
         Ok::<_, String>(paths.collect::<String>())
     };
-    assert_eq!(paths(&delta, &mut parts).as_deref(), Ok("bc"));
-    assert_eq!(paths(&full, &mut parts).as_deref(), Ok("ab"));
+    assert_eq!(paths(&delta).as_deref(), Ok("bc"));
+    assert_eq!(paths(&full).as_deref(), Ok("ab"));
     // A point is not what another one's manifest says, and without its base nothing is known of it.
     let other = PointInfo { sequence: Sequence::new(7), ..delta.clone() };
-    assert!(paths(&other, &mut parts).unwrap_err().contains("sealed for point 2"));
-    let lost = info(3, 1, 3, Some(4));
-    parts.insert(lost.manifest, part(&lost, &[], &[("d", 1)]));
-    parts.insert(BundleId::from_bytes([4; 32]), Err("it is gone".to_owned()));
-    assert_eq!(paths(&lost, &mut parts), Err("it is gone".to_owned()));
+    assert!(paths(&other).unwrap_err().contains("sealed for point 2"));
+    assert_eq!(paths(&lost), Err("it is gone".to_owned()));
 }

@@ -1,10 +1,11 @@
 //! Looking at recovery points without restoring them: are all bundles whole and signed, what is
 //! in a point, what changed from one to another.
 
+use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::sync::Arc;
 
-use bundle::{Expect, Freshness, Item, ItemKind, Location, OpenError, Origin, Piece};
+use bundle::{Expect, Freshness, Item, ItemKind, Location, Origin, Piece};
 use futures::future::join;
 use proto::env::Env;
 use proto_types::{BundleId, BundleKind, KeyFingerprint, SigningPublicKey};
@@ -12,6 +13,11 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::heads::KnownHeads;
+use crate::history::items::find;
+use crate::history::pair::have_same_keys;
+use crate::history::{
+    Comparison, Detail, Likeness, Pair, Reader, Side, Told, Wanted, beside, tell,
+};
 use crate::opened::{OpenedPoint, PointError, opening};
 use crate::point_store::{ChannelReader, SharedStore, coalesce, pump};
 use crate::progress::{Phase, Progress, ProgressEvent};
@@ -202,20 +208,26 @@ pub struct ShownItem {
     pub secret: bool,
 }
 
+/// What people call a kind of item.
+#[must_use]
+pub const fn word_of(kind: ItemKind) -> &'static str {
+    match kind {
+        ItemKind::File => "file",
+        ItemKind::Directory => "directory",
+        ItemKind::Symlink => "symlink",
+        ItemKind::Object => "object",
+        ItemKind::Record => "record",
+        ItemKind::Other(_) => "other",
+    }
+}
+
 impl ShownItem {
     fn of(item: &Item) -> Self {
         let link = item.kind == ItemKind::Symlink;
         Self {
             source: item.key.source.clone(),
             path: String::from_utf8_lossy(&item.key.path).into_owned(),
-            kind: match item.kind {
-                ItemKind::File => "file",
-                ItemKind::Directory => "directory",
-                ItemKind::Symlink => "symlink",
-                ItemKind::Object => "object",
-                ItemKind::Record => "record",
-                ItemKind::Other(_) => "other",
-            },
+            kind: word_of(item.kind),
             size: item.size,
             mode: item.mode,
             uid: item.uid,
@@ -248,10 +260,15 @@ pub struct ChangedItem {
     pub old: ShownItem,
     /// As it is.
     pub new: ShownItem,
-    /// Whether bytes or link target differ.
+    /// Whether bytes or link target differ, or may.
     pub content: bool,
-    /// Whether mode, owner, time, links or extended attributes differ.
+    /// Whether mode, owner, time, links or extended attributes differ; times do not count between clusters.
     pub metadata: bool,
+    /// Whether it is known if the contents differ.
+    pub compared: bool,
+    /// What differs.
+    #[serde(flatten)]
+    pub told: Told,
 }
 
 /// What is different between two points.
@@ -265,28 +282,56 @@ pub struct PointDiff {
     pub changed: Vec<ChangedItem>,
 }
 
-/// Compares two points of one cluster.
+/// Compares what two points have of some items. Of two clusters, or across a loss of keys, that takes the contents of
+/// all items whose sizes are equal. Where each of two clusters has one source, their names do not count.
 ///
 /// # Errors
-/// When they are of different clusters.
-pub fn diff(old: &OpenedPoint, new: &OpenedPoint) -> Result<PointDiff, PointError> {
-    let (expected, found) = (old.info().cluster, new.info().cluster);
-    if expected != found {
-        return Err(opening("the newer point")(OpenError::WrongCluster { expected, found }));
+/// When contents cannot be fetched.
+pub async fn diff(
+    points: [&OpenedPoint; 2],
+    wanted: &Wanted,
+    is_full: bool,
+) -> Result<PointDiff, PointError> {
+    let [old, new] = points;
+    let is_one_cluster = old.info().cluster == new.info().cluster;
+    let are_one_source = !is_one_cluster && points.iter().all(|of| of.manifest().proofs.len() == 1);
+    let mut both: BTreeMap<(&str, &[u8]), [Option<&Item>; 2]> = BTreeMap::new();
+    for (side, point) in points.into_iter().enumerate() {
+        for item in &point.manifest().items {
+            let source = if are_one_source { "" } else { &item.key.source };
+            both.entry((source, &item.key.path)).or_default()[side] = Some(item);
+        }
     }
-    let diff = bundle::diff(&old.manifest().items, &new.manifest().items);
-    Ok(PointDiff {
-        added: diff.added.into_iter().map(ShownItem::of).collect(),
-        removed: diff.removed.into_iter().map(ShownItem::of).collect(),
-        changed: diff
-            .changed
-            .into_iter()
-            .map(|change| ChangedItem {
-                old: ShownItem::of(change.old),
-                new: ShownItem::of(change.new),
-                content: change.content,
-                metadata: change.metadata,
-            })
-            .collect(),
-    })
+    let has_same_keys = have_same_keys(old.info(), new.info());
+    let pair = |[old, new]: [Option<&Item>; 2]| Pair::of((old, new), has_same_keys, &**wanted);
+    let pairs: Vec<Pair> = both.into_values().filter_map(pair).collect();
+    let readers = points.map(Reader::of);
+    let beside = points.map(|of| beside(&pairs, |key| find(&of.manifest().items, key)));
+    let sides = [0, 1].map(|side| Side {
+        reader: &readers[side],
+        info: points[side].info(),
+        beside: &beside[side],
+    });
+    let detail = Detail { is_full, has_homes: false };
+    let told = tell(&[Comparison { sides, pairs: &pairs }], detail).await?;
+    let mut diff = PointDiff { added: Vec::new(), removed: Vec::new(), changed: Vec::new() };
+    for (pair, told) in pairs.iter().zip(told.into_iter().flatten()) {
+        match pair.sides() {
+            [Some(old), Some(new)] => {
+                let content = told.likeness != Likeness::Same;
+                let metadata = match is_one_cluster {
+                    true => !old.same_metadata(new),
+                    false => told.has_other_attributes,
+                };
+                if content || metadata {
+                    let compared = told.likeness != Likeness::Unknown;
+                    let (old, new) = (ShownItem::of(old), ShownItem::of(new));
+                    diff.changed.push(ChangedItem { old, new, content, metadata, compared, told });
+                }
+            }
+            [Some(old), None] => diff.removed.push(ShownItem::of(old)),
+            [None, _] => diff.added.push(ShownItem::of(&pair.item)),
+        }
+    }
+    Ok(diff)
 }

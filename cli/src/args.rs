@@ -133,6 +133,8 @@ pub enum Command {
     /// Make, list, inspect and export recovery points
     #[command(subcommand)]
     Backup(backup::Verb),
+    /// Say what changed in many clusters since a moment, newest first
+    Changes(crate::verbs::changes::ChangesArgs),
     /// Bring back a recovery point, whole or in part
     Restore(Box<restore::RestoreArgs>),
     /// Find what a cluster offers to be backed up

@@ -19,6 +19,7 @@ pub mod handles;
 pub mod join_token;
 pub mod joining;
 pub mod key_files;
+mod label_choice;
 pub mod log_file;
 mod offline_store;
 pub mod operator;
@@ -70,6 +71,7 @@ async fn verb(cli: Cli, context: &Context) -> Result<()> {
         Command::Pending(verb) => verbs::pending::run(verb, context).await,
         Command::Status(arguments) => verbs::status::run(arguments, context).await,
         Command::Backup(verb) => verbs::backup::run(verb, context).await,
+        Command::Changes(arguments) => verbs::changes::run(&arguments, context).await,
         Command::Restore(arguments) => verbs::restore::run(*arguments, context).await,
         Command::Source(verb) => verbs::source::run(verb, context).await,
         Command::Vault(verb) => verbs::vault::run(verb, context),

@@ -11,6 +11,8 @@ mod bucket;
 mod bucket_apart;
 mod bundles;
 mod canary;
+mod changes;
+mod changes_sources;
 mod choosing;
 mod compatibility;
 mod connections;

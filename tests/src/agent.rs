@@ -34,6 +34,13 @@ pub const SCHEDULE_NEVER: &str = "[backups]\nschedule = \"never\"\n";
 /// The line of the config by which the agent looks at keys with backups only.
 pub const KEY_CHECK_NEVER: &str = "key_check_seconds = 0\n";
 
+/// An admin's command line, with a directory for this cluster alone.
+fn admin_of(fleet: &Fleet, cluster: &str) -> Cli {
+    let admin = fleet.operator(Role::Admin);
+    let operator = fleet.directory().join(format!("operator-{cluster}"));
+    Cli::for_fleet(&operator, &fleet.addresses(), admin.files())
+}
+
 impl Agent {
     /// Makes the keys, registers the cluster, writes the config and starts the agent. `keys` are
     /// the patterns of what goes into the key bundle.
@@ -56,10 +63,7 @@ impl Agent {
     /// # Panics
     /// When a step fails.
     pub async fn enrol_with(fleet: &Fleet, cluster: &str, source: &Path, tables: &str) -> Self {
-        let admin = fleet.operator(Role::Admin);
-        let operator = fleet.directory().join(format!("operator-{cluster}"));
-        let cli = Cli::for_fleet(&operator, &fleet.addresses(), admin.files());
-        Self::enrol_by(cli, fleet, cluster, source, tables).await
+        Self::enrol_by(admin_of(fleet, cluster), fleet, cluster, source, tables).await
     }
 
     /// The same with this command line, whose build of the product is the agent's too.
@@ -73,12 +77,37 @@ impl Agent {
         source: &Path,
         tables: &str,
     ) -> Self {
+        Self::enrol_as(cli, fleet, (cluster, &[]), source, tables).await
+    }
+
+    /// An agent of a directory, whose cluster has labels, each as `KEY=VALUE`.
+    ///
+    /// # Panics
+    /// When a step fails.
+    pub async fn enrol_labelled(
+        fleet: &Fleet,
+        cluster: &str,
+        source: &Path,
+        labels: &[&str],
+    ) -> Self {
+        let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
+        Self::enrol_as(admin_of(fleet, cluster), fleet, (cluster, labels), source, &tables).await
+    }
+
+    async fn enrol_as(
+        cli: Cli,
+        fleet: &Fleet,
+        (cluster, labels): (&str, &[&str]),
+        source: &Path,
+        tables: &str,
+    ) -> Self {
         let directory = fleet.directory().join(format!("agent-{cluster}"));
         let path = |path: &Path| path.to_str().expect("test paths are UTF-8").to_owned();
         let made = cli.json(&["agent", "init", "--dir", &path(&directory)]).await;
         let signing = text(&made, "signing_public_key");
-        let registered =
-            cli.json(&["cluster", "register", cluster, "--signing-key", &signing]).await;
+        let mut register = vec!["cluster", "register", cluster, "--signing-key", &signing];
+        register.extend(labels.iter().flat_map(|label| ["--label", label]));
+        let registered = cli.json(&register).await;
         let id: ClusterId = text(&registered, "cluster_id").parse().expect("a cluster id");
         let tls = fleet.pki.issue(&format!("agent-{cluster}"), Who::Agent(id));
         let quoted = |texts: &[&str]| {

@@ -31,11 +31,16 @@ fn is_called(path: &[u8], name: Name<'_>) -> bool {
 }
 
 /// What the archive of a product is called among the items.
-pub(super) const fn file_of(product: Product) -> &'static str {
+pub(crate) const fn file_of(product: Product) -> &'static str {
     match product {
         Product::Vault => "vault.snap",
         Product::Consul => "consul.snap",
     }
+}
+
+/// Whether an item of such a source is its archive.
+pub(crate) fn is_snapshot(item: &Item) -> bool {
+    [Product::Vault, Product::Consul].iter().any(|of| item.key.path == file_of(*of).as_bytes())
 }
 
 pub(crate) fn attribute<'i>(item: &'i Item, name: &str) -> Option<&'i [u8]> {

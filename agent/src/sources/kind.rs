@@ -19,6 +19,7 @@ use toml::Spanned;
 use toml::de::{DeValue, Error, ValueDeserializer};
 
 use super::{Follower, Guard, KINDS, Source, SourceError, Trouble, Watch};
+use crate::history::lines::Telling;
 use crate::kubernetes::SecretPlace;
 use crate::patterns::{PatternError, Patterns};
 use crate::progress::Progress;
@@ -37,6 +38,8 @@ pub(crate) struct Kind {
     pub(crate) troubles: &'static [Trouble],
     /// Its items, where they are no files.
     pub(crate) items: Option<Items>,
+    /// How the changes of its items are put in lines, where that is not as for files.
+    pub(crate) telling: Option<&'static Telling>,
     /// Parts of it that people think of as one, as namespaces are, with how many items each has.
     pub(crate) parts: Option<fn(&[Item]) -> Parts<'_>>,
     /// The path of the item that tells which of several a source is.

@@ -40,6 +40,7 @@ mod runs;
 mod secret;
 mod select;
 mod source;
+mod told;
 mod transport;
 mod troubles;
 mod versions;

@@ -13,6 +13,7 @@ pub mod restore;
 mod rights;
 mod source;
 mod take;
+mod told;
 mod troubles;
 mod watch;
 

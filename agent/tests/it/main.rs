@@ -6,6 +6,7 @@ mod command;
 mod coordinators;
 mod export;
 mod fleet;
+mod history;
 mod keys;
 mod local;
 mod restore;

@@ -463,7 +463,8 @@ async fn inspect_verifies_shows_and_compares() {
     assert!(report.blobs_opened > 8 && report.origin_proven);
 
     let old = story.open(1).await;
-    let diff = agent::inspect::diff(&old, &new).unwrap();
+    let diff =
+        agent::inspect::diff([&old, &new], &agent::history::everything(), false).await.unwrap();
     let paths = |items: &[agent::inspect::ShownItem]| -> Vec<String> {
         items.iter().map(|item| item.path.clone()).collect()
     };

@@ -1,8 +1,10 @@
 //! `strongroom backup`: making, listing, inspecting and exporting recovery points.
 
+pub mod diff;
 pub mod history;
 mod hold;
 pub mod inspect;
+pub(crate) mod lost;
 pub mod now;
 mod offline;
 
@@ -36,9 +38,9 @@ pub enum Verb {
     List(ListArgs),
     /// Show one point; with a key, also what is in it
     Show(inspect::ShowArgs),
-    /// Show what changed between two points of a cluster
-    Diff(inspect::DiffArgs),
-    /// Say when an object or a file changed, in which points, and how each state comes back
+    /// Show the lines that differ between two points, of one cluster or of two
+    Diff(diff::DiffArgs),
+    /// Say when an object or a file changed, in which points and lines, and how each state comes back
     History(history::HistoryArgs),
     /// Read every byte of a point and check it; with a key, open every blob
     Verify(inspect::VerifyArgs),
@@ -101,7 +103,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
         Verb::Now(arguments) => now::run(arguments, context).await,
         Verb::List(arguments) => list(arguments, context).await,
         Verb::Show(arguments) => inspect::show(&arguments, context).await,
-        Verb::Diff(arguments) => inspect::diff(&arguments, context).await,
+        Verb::Diff(arguments) => diff::run(&arguments, context).await,
         Verb::History(arguments) => history::run(&arguments, context).await,
         Verb::Verify(arguments) => inspect::verify(&arguments, context).await,
         Verb::Export(arguments) => export(&arguments, context).await,
@@ -135,15 +137,6 @@ struct Listed {
 }
 
 /// Recovery points, newest first; of all clusters where none is named.
-async fn points(
-    client: &FleetClient,
-    cluster: &str,
-    stale: bool,
-    limit: u64,
-) -> Result<Vec<v1::Point>> {
-    Ok(listed(client, cluster, stale, limit).await?.points)
-}
-
 async fn listed(client: &FleetClient, cluster: &str, stale: bool, limit: u64) -> Result<Listed> {
     let mut request =
         v1::ListPointsRequest { cluster_name: cluster.to_owned(), stale, ..Default::default() };

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use agent::export::{ExportError, ExportPointStore};
 use agent::heads::KnownHeads;
 use agent::opened::PointError;
-use agent::point_store::{FleetPointStore, PointSelector, SharedStore};
+use agent::point_store::{FleetPointStore, Offered, PointSelector, SharedStore, read_small};
 use agent::shown::{self, plain};
 use agent::{OpenedPoint, Opener};
-use bundle::{Freshness, Origin};
+use bundle::{Expect, Freshness, Origin};
 use clap::Args;
 use proto::fleet_client::FleetClient;
 use proto::v1::ReadPurpose;
-use proto_types::{Code, PointName, Sequence};
+use proto_types::{BundleKind, Code, PointName, Sequence};
 use serde::Serialize;
 
 use crate::context::Context;
@@ -39,6 +39,17 @@ pub struct OptionalKeyArgs {
     /// The cluster's own key, kek.key in its agent's directory
     #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
     pub kek: Option<PathBuf>,
+    #[command(flatten)]
+    recovery: RecoveryArgs,
+}
+
+/// The keys that open the points of several clusters: each one's own, or the fleet's recovery key.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct SeveralKeyArgs {
+    /// A cluster's own key, kek.key in its agent's directory; once for each cluster, in any order
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
+    kek: Vec<PathBuf>,
     #[command(flatten)]
     recovery: RecoveryArgs,
 }
@@ -88,12 +99,24 @@ impl KeyArgs {
     }
 
     pub(crate) fn read(&self) -> Result<PointKey> {
-        self.key.read()?.ok_or_else(|| {
-            CliError::usage(
-                "the key is missing: give it with --kek, --share, --shares or --recovery-key",
-            )
-        })
+        self.key.read()?.ok_or_else(no_key)
     }
+}
+
+impl SeveralKeyArgs {
+    /// At least one.
+    pub(crate) fn read(&self) -> Result<Vec<PointKey>> {
+        if self.kek.is_empty() {
+            return Ok(vec![self.recovery.read()?.ok_or_else(no_key)?.into()]);
+        }
+        let read =
+            |path: &PathBuf| Ok(PointKey { opener: Opener::from_kek_file(path)?, remedy: None });
+        self.kek.iter().map(read).collect()
+    }
+}
+
+fn no_key() -> CliError {
+    CliError::usage("the key is missing: give it with --kek, --share, --shares or --recovery-key")
 }
 
 impl OptionalKeyArgs {
@@ -192,6 +215,18 @@ pub(crate) async fn in_fleet(
     let (operator, client) = operator::connect(context)?;
     let heads = KnownHeads::load(&operator.pins)?;
     let store = reader(context, client, cluster, selector, purpose).await?;
+    Ok(Found { store, heads, from_file: false })
+}
+
+/// The same for a verb that only looks, by a client that it has.
+pub(crate) async fn to_look_at(
+    context: &Context,
+    client: Arc<FleetClient>,
+    heads: KnownHeads,
+    cluster: &str,
+    selector: PointSelector,
+) -> Result<Found> {
+    let store = reader(context, client, cluster, selector, ReadPurpose::Drill).await?;
     Ok(Found { store, heads, from_file: false })
 }
 
@@ -295,9 +330,44 @@ impl Found {
             .map_err(|error| key.explain(error))
     }
 
+    /// Opens the point with the one of several keys that is its own; else with each that may be a newer one.
+    async fn unlock_any(&mut self, keys: &[PointKey], context: &Context) -> Result<OpenedPoint> {
+        let mut tried = keys;
+        if keys.len() > 1 {
+            let info = self.store.point();
+            let wraps = read_small(&*self.store, info.wraps, BundleKind::Wraps).await?;
+            let expect = Expect::of(info.fleet, info.cluster);
+            let fits = |key: &PointKey| match &key.opener {
+                Opener::Kek(kek) => bundle::open_wraps_with_kek(&wraps, kek, &expect).is_ok(),
+                Opener::Recovery(_) | Opener::Keyring(_) => true,
+            };
+            let is_newest = self.store.offered_as() == Offered::Newest;
+            if let Some(place) = keys.iter().position(fits).or(is_newest.then_some(0)) {
+                tried = &keys[place..=place];
+            }
+        }
+        let mut opened = Err(no_key());
+        for key in tried {
+            opened = self.unlock(key, context).await;
+            if !opened.as_ref().is_err_and(|error| error.code() == Code::WrongKey) {
+                break;
+            }
+        }
+        opened
+    }
+
     /// Opens the point and remembers its head, if it is the newest.
-    pub(crate) async fn open(mut self, key: &PointKey, context: &Context) -> Result<OpenedPoint> {
-        let opened = self.unlock(key, context).await;
+    pub(crate) async fn open(self, key: &PointKey, context: &Context) -> Result<OpenedPoint> {
+        self.open_with_any(std::slice::from_ref(key), context).await
+    }
+
+    /// The same with keys of which some may be other clusters'.
+    pub(crate) async fn open_with_any(
+        mut self,
+        keys: &[PointKey],
+        context: &Context,
+    ) -> Result<OpenedPoint> {
+        let opened = self.unlock_any(keys, context).await;
         let saved = self.heads.save();
         let failed = opened.is_err() || (saved.is_err() && !self.from_file);
         if failed {

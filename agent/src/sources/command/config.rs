@@ -17,6 +17,7 @@ pub(crate) const KIND: Kind = Kind {
     read,
     troubles: &[],
     items: None,
+    telling: None,
     parts: None,
     identity: None,
     findings: &[],

@@ -17,6 +17,7 @@ pub(crate) const KIND: Kind = Kind {
     read,
     troubles: &[source::NO_GOSSIP_KEY],
     items: Some(ITEMS),
+    telling: None,
     parts: None,
     identity: None,
     findings: finding_kinds::ALL,

@@ -16,6 +16,7 @@ pub(crate) const KIND: Kind = Kind {
     read,
     troubles: &troubles::ALL,
     items: None,
+    telling: None,
     parts: None,
     identity: None,
     findings: finding_kinds::ALL,

@@ -29,6 +29,7 @@ pub(crate) const KIND: Kind = Kind {
     read,
     troubles: &troubles::ALL,
     items: Some(Items { kind: ItemKind::Object, is_called: has_name }),
+    telling: Some(&super::told::TELLING),
     parts: Some(namespaces),
     identity: Some(CLUSTER_ITEM),
     findings: finding_kinds::ALL,

@@ -24,6 +24,7 @@ pub(crate) const KIND: Kind = Kind {
     read,
     troubles: &troubles::ALL,
     items: None,
+    telling: Some(&super::told::TELLING),
     parts: None,
     identity: None,
     findings: finding_kinds::ALL,

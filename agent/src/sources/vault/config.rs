@@ -19,6 +19,7 @@ pub(crate) const KIND: Kind = Kind {
     read,
     troubles: &troubles::ALL,
     items: Some(ITEMS),
+    telling: Some(&super::told::TELLING),
     parts: None,
     identity: None,
     findings: finding_kinds::ALL,

@@ -1,10 +1,15 @@
 //! What a point says of a Vault's mounts and secrets: names, versions and times, never values. Pure.
 
 use agent_archive::Product;
-use agent_archive::vault::{Catalog, Mount, Outline, Secret};
+use agent_archive::vault::{Catalog, Mount, Outline, Secret, State};
+use bundle::Item;
 use proto_types::count;
 
-use crate::archives::Record;
+use crate::archives::{self, Record};
+
+/// What the record of a secret begins with, and of one whose engine keeps versions.
+const SECRET: &str = "secret";
+const VERSIONS: &str = "secret, versions ";
 
 /// Of the Vault as a whole.
 pub(super) fn about(outline: &Outline) -> String {
@@ -13,11 +18,45 @@ pub(super) fn about(outline: &Outline) -> String {
 
 pub(super) fn of_secret(secret: &Secret) -> Record {
     let about = match secret.versions_text() {
-        _ if secret.kv_version == 1 => "secret".to_owned(),
-        versions if versions.is_empty() => "secret without versions".to_owned(),
-        versions => format!("secret, versions {versions}"),
+        _ if secret.kv_version == 1 => SECRET.to_owned(),
+        versions if versions.is_empty() => format!("{SECRET} without versions"),
+        versions => format!("{VERSIONS}{versions}"),
     };
     Record { of: Some(Product::Vault), about, mark: secret.mark, modified_ms: secret.updated_ms }
+}
+
+/// Whether an item is the record of a secret.
+pub(super) fn is_secret(item: &Item) -> bool {
+    archives::is_record_of(item, Product::Vault)
+        && archives::about(item).is_some_and(|about| about.starts_with(SECRET))
+}
+
+/// What of a secret can come back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Restorable {
+    /// All of it, as it is.
+    Whole,
+    /// Its newest version is deleted or destroyed: this one is the newest with a value, and has to be named.
+    Version(u64),
+    /// All of its versions are destroyed.
+    Nothing,
+}
+
+/// What a restore has to be told of an item; [`Restorable::Whole`] of all but some secrets.
+#[must_use]
+pub fn version_to_restore(item: &Item) -> Restorable {
+    let about = archives::about(item).filter(|_| is_secret(item)).unwrap_or_default();
+    about.strip_prefix(VERSIONS).map_or(Restorable::Whole, restorable)
+}
+
+/// Reads what [`Secret::versions_text`] wrote.
+fn restorable(versions: &str) -> Restorable {
+    if versions.ends_with(|last: char| last.is_ascii_digit()) {
+        return Restorable::Whole;
+    }
+    let run = versions.rsplit(", ").find(|run| !run.ends_with(State::Destroyed.as_str()));
+    let number = run.and_then(|run| run.split(' ').next()?.rsplit('-').next()?.parse().ok());
+    number.map_or(Restorable::Nothing, Restorable::Version)
 }
 
 fn of_mount(mount: &Mount) -> Record {
@@ -36,4 +75,34 @@ fn of_mount(mount: &Mount) -> Record {
 pub(super) fn all(catalog: &Catalog) -> impl Iterator<Item = (&str, Record)> {
     let mounts = catalog.mounts.iter().map(|mount| (mount.path.as_str(), of_mount(mount)));
     mounts.chain(catalog.secrets.iter().map(|(path, secret)| (path.as_str(), of_secret(secret))))
+}
+
+#[cfg(test)]
+mod tests {
+    use agent_archive::vault::Version;
+
+    use super::*;
+
+    #[test]
+    fn vault_a_deleted_secret_comes_back_by_its_newest_version_with_a_value() {
+        use State::{Deleted, Destroyed, There};
+        for (states, expected) in [
+            (&[Deleted, There][..], Restorable::Whole),
+            (&[There, Deleted, Deleted], Restorable::Version(3)),
+            (&[There, There, Destroyed], Restorable::Version(2)),
+            (&[There, Deleted, Destroyed, Destroyed], Restorable::Version(2)),
+            (&[Destroyed], Restorable::Nothing),
+        ] {
+            let version = |(number, state): (u64, &State)| Version {
+                number,
+                created_ms: None,
+                state: *state,
+                is_expiring: false,
+                data: None,
+            };
+            let versions = (1..).zip(states).map(version).collect();
+            let secret = Secret { kv_version: 2, versions, ..Secret::default() };
+            assert_eq!(restorable(&secret.versions_text()), expected, "{states:?}");
+        }
+    }
 }

@@ -1,29 +1,31 @@
-//! `strongroom backup history`: when something changed, in which points, and how each state comes back;
-//! and the same search for a restore that finds nothing.
+//! `strongroom backup history`: when something changed, in which points and lines, and how each state comes back.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use agent::OpenedPoint;
-use agent::heads::KnownHeads;
-use agent::history::{self, Change, History, Named, Seen, Stretch, Until, Wanted};
-use agent::point_store::{PointInfo, PointSelector};
-use agent::progress::ProgressEvent;
+use agent::history::{
+    self, Change, Comparison, Detail, Likeness, Reader, Seen, Side, Stretch, Timeline, Told,
+    Wanted, WayBack, WaysBack,
+};
+use agent::point_store::PointInfo;
+use agent::progress::{Progress, ProgressEvent};
 use agent::shown::{self, plain};
-use bundle::{Item, ItemKind};
+use agent::sources::vault::{Restorable, version_to_restore};
+use bundle::{Item, ItemKey, ItemKind};
 use clap::Args;
-use proto::v1::fleet_client::FleetClient;
-use proto::v1::{self, ReadPurpose};
-use proto_types::{ByteCount, Code, Sequence};
+use indicatif::ProgressBar;
+use jiff::tz::TimeZone;
+use proto_types::{ByteCount, Code};
 use serde::Serialize;
 
-use super::points;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::{Rows, count, quoted};
-use crate::verbs::opening::{KeyArgs, PointKey, in_file, in_fleet};
+use crate::verbs::opening::{KeyArgs, PointKey, in_file};
+use crate::verbs::past::{Fleet, ItemArgs, LineArgs, beneath, path_of};
 use crate::verbs::restore::targets;
-use crate::{operator, when};
+use crate::when;
 
 /// Arguments of `backup history`.
 #[derive(Debug, Args)]
@@ -38,12 +40,10 @@ pub struct HistoryArgs {
     /// Exported files instead of the fleet; may stand several times. No coordinator is asked
     #[arg(long, value_name = "FILE")]
     pub from: Vec<PathBuf>,
-    /// Only objects of this namespace; may stand several times
-    #[arg(long, short, value_name = "NAME")]
-    pub namespace: Vec<String>,
-    /// Only what is of this source in the agent's config, where it has several
-    #[arg(long, value_name = "NAME")]
-    pub source: Option<String>,
+    #[command(flatten)]
+    items: ItemArgs,
+    #[command(flatten)]
+    lines: LineArgs,
     #[command(flatten)]
     key: KeyArgs,
 }
@@ -53,6 +53,8 @@ struct HistoryView {
     cluster: String,
     /// Points that were looked into.
     points: usize,
+    /// Places between them where points are missing.
+    gaps: usize,
     items: Vec<ItemView>,
     /// Points of which nothing is known.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -74,6 +76,11 @@ struct StateView {
     last_point: String,
     /// When the first of these points was committed.
     since: String,
+    /// Whether points before the first are missing, so that it may be older than `since`.
+    or_earlier: bool,
+    /// Then: when the last point without it was committed, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<String>,
     #[serde(skip)]
     since_local: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -81,6 +88,12 @@ struct StateView {
     /// What brings it back as it was then.
     #[serde(skip_serializing_if = "Option::is_none")]
     command: Option<String>,
+    /// What to know of that command, or why there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    caveat: Option<String>,
+    /// How it differs from the state before.
+    #[serde(flatten)]
+    told: Told,
 }
 
 #[derive(Serialize)]
@@ -92,43 +105,36 @@ struct UnreadView {
 pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()> {
     let key = arguments.key.read()?;
     let text = arguments.object.join("/");
-    let named = Named::new(&text, arguments.source.as_deref(), &arguments.namespace);
-    let wanted: Wanted = Arc::new(move |item: &Item| named.is(item));
-    let Searched { cluster, files, history, mut unread, alike } = match arguments.from.is_empty() {
-        true => in_points(arguments, &text, &key, &wanted, context).await?,
-        false => in_files(&arguments.from, &text, &key, &wanted, context).await?,
+    let wanted = arguments.items.called(&text);
+    let searched = match arguments.from.is_empty() {
+        true => in_points(arguments, &text, key, &wanted, context).await?,
+        false => in_files(arguments, &text, &key, &wanted, context).await?,
     };
-    unread.extend(history.unread.iter().map(|(sequence, reason)| UnreadView {
-        point: format!("{cluster}@{sequence}"),
-        reason: reason.clone(),
-    }));
-    let found = history::changes(&history.seen);
-    let read = count(history.seen.len() as u64, "recovery point");
+    let Searched { cluster, timeline, .. } = &searched;
+    let found = timeline.stretches();
     if found.is_empty() {
-        let unread = match unread.len() {
+        let read = count(timeline.points.len() as u64, "recovery point");
+        let unread = match searched.unread.len() {
             0 => String::new(),
             more => format!(", and {more} more could not be read"),
         };
-        let alike = alike.map(|path| format!("; there is {}", plain(&path))).unwrap_or_default();
+        let alike = searched.alike.as_ref().map(|path| format!("; there is {}", plain(path)));
+        let alike = alike.unwrap_or_default();
         let words = format!("nothing in {read} of {cluster} is called {text}{unread}{alike}");
         return Err(CliError::new(Code::NothingMatches, words)
             .with_remedy("`backup show` lists what a point holds"));
     }
-    let place = Place { arguments, cluster: &cluster, files: &files };
-    let items = found.iter().map(|(item, stretches)| ItemView {
-        source: item.key.source.clone(),
-        path: path_of(item),
-        states: stretches
-            .iter()
-            .map(|stretch| place.state(item, stretch, &history.seen, context))
-            .collect(),
+    let (ways, zone) = (timeline.ways_back(), context.now.time_zone());
+    let states = States { arguments, searched: &searched, found: &found, ways, zone };
+    let items = found.values().map(|stretches| ItemView {
+        source: stretches[0].item.key.source.clone(),
+        path: path_of(stretches[0].item),
+        states: stretches.iter().map(|stretch| states.of(stretch, &stretches[0])).collect(),
     });
-    let view = HistoryView {
-        points: history.seen.len(),
-        items: items.collect(),
-        unread,
-        cluster: cluster.clone(),
-    };
+    let (items, points) = (items.collect(), timeline.points.len());
+    let gaps = (0..points - 1).filter(|place| timeline.follows_gap(*place)).count();
+    let view =
+        HistoryView { cluster: searched.cluster, points, gaps, items, unread: searched.unread };
     context.screen.show(&view, HistoryView::describe)
 }
 
@@ -137,93 +143,101 @@ struct Searched {
     cluster: String,
     /// Files of the points, where they are in files.
     files: Vec<PathBuf>,
-    history: History,
-    /// Files that could not be read.
+    timeline: Timeline,
+    /// Of each pair of each step; nothing where no lines are wanted.
+    told: Vec<Vec<Told>>,
+    /// Points and files that could not be read.
     unread: Vec<UnreadView>,
     /// A file with a name that is like the one looked for.
     alike: Option<String>,
 }
 
+/// A bar for the manifests that are read, and what moves it.
+pub(super) fn counting(context: &Context) -> (ProgressBar, impl Progress + use<>) {
+    let bar = context.screen.count_bar().with_message("manifests");
+    let moved = bar.clone();
+    (bar, move |event: ProgressEvent| {
+        moved.set_length(event.bytes_total);
+        moved.set_position(event.bytes_done);
+    })
+}
+
+/// The lines of all steps. `reader`: what reads the point at a place.
+async fn lines<'r>(
+    timeline: &'r Timeline,
+    reader: impl Fn(usize) -> &'r Reader<'r>,
+    lines: &LineArgs,
+) -> Result<Vec<Vec<Told>>> {
+    let comparisons = timeline.steps.iter().filter(|_| !lines.brief).map(|step| {
+        let side = |place: usize, beside| Side {
+            reader: reader(place),
+            info: &timeline.points[place].info,
+            beside,
+        };
+        let sides = [side(step.newer + 1, &step.beside[0]), side(step.newer, &step.beside[1])];
+        Comparison { sides, pairs: &step.pairs }
+    });
+    let detail = Detail { is_full: lines.full, has_homes: false };
+    Ok(history::tell(&comparisons.collect::<Vec<_>>(), detail).await?)
+}
+
 async fn in_points(
     arguments: &HistoryArgs,
     text: &str,
-    key: &PointKey,
+    key: PointKey,
     wanted: &Wanted,
     context: &Context,
 ) -> Result<Searched> {
+    let (fleet, keys) = (Fleet::connect(context)?, [key]);
     let cluster = match &arguments.cluster {
         Some(cluster) => cluster.clone(),
-        None => only_cluster(context).await?,
+        None => only_cluster(&fleet).await?,
     };
-    let (_, client) = operator::connect(context)?;
-    let all = points(&client, &cluster, false, u64::MAX).await?;
-    // A cluster whose keys were lost has points of several lineages, and the key may be of an older one.
-    let mut lineages: Vec<&v1::Point> = Vec::new();
-    for point in &all {
-        if lineages.last().is_none_or(|last| last.lineage != point.lineage) {
-            lineages.push(point);
-        }
-    }
-    let mut refused = None;
-    for newest in lineages {
-        let selector = match newest.sequence == all[0].sequence {
-            true => PointSelector::Newest,
-            false => PointSelector::Sequence(Sequence::new(newest.sequence)),
-        };
-        let found = in_fleet(context, &cluster, selector, ReadPurpose::Drill).await?;
-        let store = found.store.clone();
-        match found.open(key, context).await {
-            Ok(opened) => {
-                let searched =
-                    search(&opened, key, &all, (wanted, Until::Beginning), context).await;
-                store.end().await;
-                let alike = history::nearest(text, &opened.manifest().items).map(path_of);
-                return Ok(Searched {
-                    cluster,
-                    files: Vec::new(),
-                    history: searched?,
-                    unread: Vec::new(),
-                    alike,
-                });
-            }
-            Err(error) if error.code() == Code::WrongKey => refused = refused.or(Some(error)),
-            Err(error) => return Err(error),
-        }
-    }
-    Err(refused.unwrap_or_else(|| {
-        CliError::new(Code::PointNotFound, format!("cluster {cluster} has no recovery point"))
-    }))
+    let past = fleet.past(&cluster, None, &keys, context).await?;
+    let (reader, (bar, listener)) = (past.reader(&keys), counting(context));
+    let read = async {
+        let (timeline, unread) =
+            history::timeline(&reader, &past.points, (wanted, None), &listener).await?;
+        let told = lines(&timeline, |_| &reader, &arguments.lines).await?;
+        Ok::<_, CliError>((timeline, told, unread))
+    };
+    let read = read.await;
+    bar.finish_and_clear();
+    past.opened.store().end().await;
+    let (timeline, told, mut unread) = read?;
+    let removed = fleet.take_removed(&cluster, &mut unread).await?.into_iter();
+    let removed = removed.map(|sequence| (sequence, "it was removed meanwhile".to_owned()));
+    let view = |(sequence, reason)| UnreadView { point: format!("{cluster}@{sequence}"), reason };
+    let unread = unread.into_iter().chain(removed).map(view).collect();
+    let is_unknown = timeline.steps.is_empty();
+    let items = &past.opened.manifest().items;
+    let alike = is_unknown.then(|| history::nearest(text, items)).flatten().map(path_of);
+    Ok(Searched { cluster, files: Vec::new(), timeline, told, unread, alike })
 }
 
-async fn only_cluster(context: &Context) -> Result<String> {
-    let (_, client) = operator::connect(context)?;
-    let listed = client
-        .call("listing the clusters", |channel| async move {
-            FleetClient::new(channel).list_clusters(v1::ListClustersRequest { stale: false }).await
-        })
-        .await?;
-    match &listed.clusters[..] {
+async fn only_cluster(fleet: &Fleet) -> Result<String> {
+    match &fleet.clusters().await?[..] {
         [only] => Ok(only.name.clone()),
         _ => Err(CliError::usage("the cluster is missing").with_remedy("give --cluster NAME")),
     }
 }
 
 async fn in_files(
-    files: &[PathBuf],
+    arguments: &HistoryArgs,
     text: &str,
     key: &PointKey,
     wanted: &Wanted,
     context: &Context,
 ) -> Result<Searched> {
-    let mut seen: Vec<(PathBuf, Seen)> = Vec::new();
+    let mut all: Vec<(PathBuf, OpenedPoint)> = Vec::new();
     let (mut unread, mut refused, mut alike) = (Vec::new(), None, None);
-    for file in files {
+    for file in &arguments.from {
         let opened = async { in_file(context, file, false).await?.open(key, context).await };
         match opened.await {
             Ok(opened) => {
                 let items = &opened.manifest().items;
                 alike = alike.or_else(|| history::nearest(text, items).map(path_of));
-                seen.push((file.clone(), Seen::of(&opened, wanted)));
+                all.push((file.clone(), opened));
             }
             Err(error) => {
                 let reason = error.message().to_owned();
@@ -232,168 +246,27 @@ async fn in_files(
             }
         }
     }
-    if let Some(error) = refused.filter(|_| seen.is_empty()) {
+    if let Some(error) = refused.filter(|_| all.is_empty()) {
         return Err(error);
     }
-    seen.sort_by_key(|(_, seen)| std::cmp::Reverse(seen.info.sequence));
-    seen.dedup_by_key(|(_, seen)| seen.info.sequence);
-    let (files, seen): (Vec<PathBuf>, Vec<Seen>) = seen.into_iter().unzip();
-    if let Some(other) = seen.iter().find(|other| other.info.cluster != seen[0].info.cluster) {
-        let (one, other) = (&seen[0].info.cluster_name, &other.info.cluster_name);
+    let first = all[0].1.info().clone();
+    if let Some((_, other)) = all.iter().find(|(_, other)| other.info().cluster != first.cluster) {
+        let (one, other) = (&first.cluster_name, &other.info().cluster_name);
         let words = format!("the files are of two clusters, {one} and {other}");
         return Err(CliError::usage(words).with_remedy("give those of one"));
     }
-    let cluster = seen.first().map(|seen| seen.info.cluster_name.clone()).unwrap_or_default();
-    let history = History { seen, unread: Vec::new() };
-    Ok(Searched { cluster, files, history, unread, alike })
-}
-
-async fn search(
-    opened: &OpenedPoint,
-    key: &PointKey,
-    points: &[v1::Point],
-    what: (&Wanted, Until),
-    context: &Context,
-) -> Result<History> {
-    let fleet = opened.info().fleet;
-    let points = points.iter().cloned().map(|point| PointInfo::from_wire(fleet, point));
-    let points = points.collect::<std::result::Result<Vec<_>, _>>()?;
-    let (operator, _) = operator::connect(context)?;
-    let heads = KnownHeads::load(&operator.pins)?;
-    let bar = context.screen.count_bar();
-    let moved = bar.clone();
-    let listener = move |event: ProgressEvent| {
-        moved.set_message("manifests");
-        moved.set_length(event.bytes_total);
-        moved.set_position(event.bytes_done);
-    };
-    let found = history::search(opened, (key.opener(), &heads), points, what, &listener).await;
-    bar.finish_and_clear();
-    Ok(found?)
-}
-
-/// What the points of the fleet that follow this one have.
-pub(crate) async fn since(
-    opened: &OpenedPoint,
-    key: &PointKey,
-    wanted: &Wanted,
-    context: &Context,
-) -> Result<History> {
-    let ((_, client), info) = (operator::connect(context)?, opened.info());
-    let mut later = points(&client, &info.cluster_name, false, u64::MAX).await?;
-    later.retain(|point| point.sequence > info.sequence.get());
-    search(opened, key, &later, (wanted, Until::Beginning), context).await
-}
-
-/// What a restore that found nothing was about.
-pub(crate) struct Lost<'a> {
-    pub(crate) opened: &'a OpenedPoint,
-    pub(crate) key: &'a PointKey,
-    pub(crate) wanted: Wanted,
-    /// The names that were asked for, as they were written.
-    pub(crate) names: &'a [String],
-    /// Whether the point is an exported file's.
-    pub(crate) is_file: bool,
-    /// Whether labels were asked for, which are known only of what is opened.
-    pub(crate) is_by_label: bool,
-}
-
-impl Lost<'_> {
-    /// The error of that restore, with where it is.
-    pub(crate) async fn explain(&self, error: CliError, context: &Context) -> CliError {
-        let info = self.opened.info();
-        let cluster = &info.cluster_name;
-        let here = Seen::of(self.opened, &self.wanted);
-        let is_called_so = !here.items.is_empty();
-        let items = &self.opened.manifest().items;
-        // What is called so is not chosen for another reason: to name it again would not help.
-        let is_called = |name: &str, item: &Item| Named::new(name, None, &[]).is(item);
-        let alike =
-            |name: &String| history::nearest(name, items).filter(|item| !is_called(name, item));
-        let alike = || self.names.iter().find_map(alike);
-        if let Some(item) = here.items.values().next().or_else(alike) {
-            let path = plain(&path_of(item));
-            if self.is_by_label && is_called_so {
-                let words = format!("{}; it has {path}, with other labels", error.message());
-                return CliError::new(error.code(), words);
-            }
-            let words = format!("{}; it has {path}", error.message());
-            let remedy = format!("--include {} names it", quoted(&pattern(item, info)));
-            return CliError::new(error.code(), words).with_remedy(remedy);
-        }
-        if self.is_file {
-            return error.with_remedy(
-                "a file holds one point: `strongroom backup history OBJECT` searches those of the fleet, \
-                 or several files with --from",
-            );
-        }
-        let found = async {
-            let (_, client) = operator::connect(context)?;
-            let all = points(&client, cluster, false, u64::MAX).await?;
-            search(self.opened, self.key, &all, (&self.wanted, Until::Found), context).await
-        };
-        let history = match found.await {
-            Ok(history) => history,
-            Err(failed) => {
-                context.screen.note(&format!("other points were not searched: {failed}"));
-                return error;
-            }
-        };
-        let newest = history.seen.last().filter(|seen| !seen.items.is_empty());
-        let Some((seen, item)) = newest.and_then(|seen| Some((seen, seen.items.values().next()?)))
-        else {
-            let unread = match history.unread.len() {
-                0 => String::new(),
-                more => format!("; {more} more could not be read with this key"),
-            };
-            let is_here = |item: &&Item| self.names.iter().any(|name| is_called(name, item));
-            if let Some(item) = items.iter().find(is_here) {
-                let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
-                let words = format!(
-                    "{}; it has {path} in the source {source}, which another option leaves out",
-                    error.message()
-                );
-                return CliError::new(error.code(), words);
-            }
-            let others = match (history.unread.len(), history.seen.len()) {
-                (0, _) => format!("no other recovery point of {cluster} has it either"),
-                (_, seen) => format!("it is in none of the {seen} that were read"),
-            };
-            let words = format!("{}; {others}{unread}", error.message());
-            return CliError::new(error.code(), words);
-        };
-        let path = path_of(item);
-        let more = match seen.items.len() {
-            1 => String::new(),
-            number => format!(" (and {} more)", number - 1),
-        };
-        let words = format!(
-            "{}; {}{more}{} is in {cluster}@{}, of {}: give --point {cluster}@{}",
-            error.message(),
-            plain(&path),
-            if self.is_by_label { ", whatever its labels," } else { "" },
-            seen.info.sequence,
-            when::local(seen.info.committed_ms, context.now.time_zone()),
-            seen.info.sequence,
-        );
-        let remedy = format!(
-            "`strongroom backup history {} --cluster {cluster}`, with the same key, prints when it \
-             changed, and what brings back each state",
-            quoted(&path)
-        );
-        CliError::new(error.code(), words).with_remedy(remedy)
-    }
-}
-
-fn path_of(item: &Item) -> String {
-    match item.key.path.as_slice() {
-        b"" => ".".to_owned(),
-        path => String::from_utf8_lossy(path).into_owned(),
-    }
+    all.sort_by_key(|(_, opened)| std::cmp::Reverse(opened.info().sequence));
+    all.dedup_by_key(|(_, opened)| opened.info().sequence);
+    let (files, points): (Vec<PathBuf>, Vec<OpenedPoint>) = all.into_iter().unzip();
+    let mut timeline = Timeline::new(wanted.clone());
+    points.iter().for_each(|point| timeline.add_older(Seen::of(point, &history::everything())));
+    let readers: Vec<Reader<'_>> = points.iter().map(Reader::of).collect();
+    let told = lines(&timeline, |place| &readers[place], &arguments.lines).await?;
+    Ok(Searched { cluster: first.cluster_name, files, timeline, told, unread, alike })
 }
 
 /// A pattern that matches this item and nothing beside it.
-fn pattern(item: &Item, info: &PointInfo) -> String {
+pub(super) fn pattern(item: &Item, info: &PointInfo) -> String {
     let path = String::from_utf8_lossy(&item.key.path);
     let is_file = targets::home_of(item, false).is_none();
     let mut pattern = String::new();
@@ -414,50 +287,105 @@ fn pattern(item: &Item, info: &PointInfo) -> String {
     pattern
 }
 
-/// Where states come back from.
-struct Place<'a> {
+/// What the states of items are put together from.
+struct States<'a> {
     arguments: &'a HistoryArgs,
-    cluster: &'a str,
-    /// The file of each point, where they are exported.
-    files: &'a [PathBuf],
+    searched: &'a Searched,
+    found: &'a BTreeMap<&'a ItemKey, Vec<Stretch<'a>>>,
+    ways: WaysBack<'a>,
+    zone: &'a TimeZone,
 }
 
-impl Place<'_> {
-    fn state(&self, item: &Item, stretch: &Stretch, seen: &[Seen], context: &Context) -> StateView {
-        let (first, last) = (&seen[stretch.first], &seen[stretch.last]);
-        let state = last.items.get(&item.key);
-        let point = |seen: &Seen| format!("{}@{}", self.cluster, seen.info.sequence);
+impl States<'_> {
+    /// `newest`: the newest stretch of the same item.
+    fn of(&self, stretch: &Stretch<'_>, newest: &Stretch<'_>) -> StateView {
+        let Searched { cluster, timeline, told, .. } = self.searched;
+        let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
+        let told = stretch.pair.and_then(|(step, pair)| told.get(step)?.get(pair));
+        let change = match (stretch.change, told.map(|told| told.likeness)) {
+            (Change::Sealed, Some(Likeness::Differs)) => Change::Changed,
+            (change, _) => change,
+        };
+        let (after, at) = timeline.time_of(stretch.first);
+        let (or_earlier, local) = (timeline.follows_gap(stretch.first), when::local(at, self.zone));
+        let is_there = change != Change::Deleted;
+        let is_other = stretch != newest && newest.change != Change::Deleted;
+        let (command, caveat) =
+            if is_there { self.way_back(stretch, is_other) } else { (None, None) };
         StateView {
-            change: stretch.change,
-            first_point: point(first),
-            last_point: point(last),
-            since: when::rfc3339(first.info.committed_ms),
-            since_local: when::local(first.info.committed_ms, context.now.time_zone()),
-            size: state.map(|item| item.size),
-            command: state.map(|item| {
-                let is_other = stretch.last > 0 && seen[0].items.contains_key(&item.key);
-                self.command(item, stretch.last, last, is_other)
-            }),
+            change,
+            first_point: point(stretch.first),
+            last_point: point(stretch.last),
+            since: when::rfc3339(at),
+            or_earlier,
+            after: after.map(when::rfc3339),
+            since_local: match after {
+                Some(after) => format!("between {} and {local}", when::local(after, self.zone)),
+                None if or_earlier => format!("{local} or earlier"),
+                None => local,
+            },
+            size: is_there.then_some(stretch.item.size),
+            command,
+            caveat,
+            told: told.cloned().unwrap_or_default(),
         }
     }
 
-    /// What brings an item back. `is_other`: the newest point has it in another state.
-    fn command(&self, item: &Item, place: usize, seen: &Seen, is_other: bool) -> String {
-        let info = &seen.info;
+    /// The command that brings a state back, and what to know of it.
+    fn way_back(&self, stretch: &Stretch<'_>, is_other: bool) -> (Option<String>, Option<String>) {
+        let (place, caveat) = match self.ways.of(stretch) {
+            WayBack::Proved(place) => (place, None),
+            WayBack::Unproved(place, why) => {
+                (place, Some(format!("its source is unproved there: {why}")))
+            }
+            WayBack::Failed(why) => {
+                return (
+                    None,
+                    Some(format!("its source has failed in each point that has it so: {why}")),
+                );
+            }
+        };
+        let mut words = self.command(stretch.item, place, is_other);
+        match version_to_restore(stretch.item) {
+            Restorable::Whole => {}
+            Restorable::Version(number) => {
+                words.extend(["--secret-version".to_owned(), number.to_string()])
+            }
+            Restorable::Nothing => {
+                return (None, Some("all of its versions are destroyed".to_owned()));
+            }
+        }
+        words.extend(self.arguments.key.words());
+        (Some(words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")), caveat)
+    }
+
+    /// Whether a point has items beneath the path of one.
+    fn has_beneath(&self, item: &Item, place: usize) -> bool {
+        let folder =
+            ItemKey { source: item.key.source.clone(), path: [&item.key.path[..], b"/"].concat() };
+        let beneath = self.found.range::<&ItemKey, _>(&folder..);
+        let beneath = beneath.take_while(|(key, _)| {
+            key.source == folder.source && key.path.starts_with(&folder.path)
+        });
+        let mut stretches = beneath.flat_map(|(_, stretches)| stretches);
+        stretches.any(|of| of.change != Change::Deleted && (of.last..=of.first).contains(&place))
+    }
+
+    /// What brings an item back from a point. `is_other`: the newest point has it in another state.
+    fn command(&self, item: &Item, place: usize, is_other: bool) -> Vec<String> {
+        let Searched { cluster, files, timeline, .. } = self.searched;
+        let info = &timeline.points[place].info;
         let mut words = vec!["strongroom".to_owned(), "restore".to_owned()];
         let mut add = |option: &str, value: String| words.extend([option.to_owned(), value]);
-        match self.files.get(place) {
+        match files.get(place) {
             Some(file) => add("--from", file.to_string_lossy().into_owned()),
-            None => add("--point", format!("{}@{}", self.cluster, info.sequence)),
+            None => add("--point", format!("{cluster}@{}", info.sequence)),
         }
         if !item.key.path.is_empty() {
             add("--include", pattern(item, info));
         }
         // A secret and a folder may have the same name, and a pattern for one is for both.
-        let folder = [&item.key.path[..], b"/"].concat();
-        if item.kind == ItemKind::Record
-            && seen.items.keys().any(|key| key.path.starts_with(&folder))
-        {
+        if item.kind == ItemKind::Record && self.has_beneath(item, place) {
             add("--exclude", pattern(item, info) + "/*");
         }
         match targets::home_of(item, is_other) {
@@ -469,8 +397,7 @@ impl Place<'_> {
             }
             None => add("--to", "restored".to_owned()),
         }
-        words.extend(self.arguments.key.words());
-        words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")
+        words
     }
 }
 
@@ -487,6 +414,7 @@ impl HistoryView {
             let mut rows = Rows::new(&["SINCE", "WHAT", "POINTS", "SIZE", "BROUGHT BACK BY"]);
             for state in &item.states {
                 let what = match state.change {
+                    Change::Added if state.or_earlier && state.after.is_none() => "there",
                     Change::Added => "added",
                     Change::Changed => "changed",
                     Change::Attributes => "attributes changed",
@@ -505,10 +433,22 @@ impl HistoryView {
                     state.command.clone().unwrap_or_default(),
                 ]);
             }
-            text.push_str(&rows.render());
+            let rows = rows.render();
+            let mut rows = rows.split_inclusive('\n');
+            text.extend(rows.next());
+            for (row, state) in rows.zip(&item.states) {
+                text.push_str(row);
+                text.push_str(&beneath(&state.told, 4));
+                text.extend(state.caveat.iter().map(|caveat| format!("    ({})\n", plain(caveat))));
+            }
             text.push('\n');
         }
         text.push_str(&format!("{} searched\n", count(self.points as u64, "point")));
+        if self.gaps > 0 {
+            let places = count(self.gaps as u64, "place");
+            let unknown = "what changed and changed back there is not known";
+            text.push_str(&format!("points are missing in {places}: {unknown}\n"));
+        }
         for unread in &self.unread {
             text.push_str(&format!("not known of {}: {}\n", unread.point, plain(&unread.reason)));
         }

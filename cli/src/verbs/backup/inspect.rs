@@ -1,9 +1,9 @@
-//! `strongroom backup show`, `diff` and `verify`: looking at points without restoring them. Names
+//! `strongroom backup show` and `verify`: looking at points without restoring them. Names
 //! of items come only from who gives a key; without one, only what coordinators know is shown.
 
 use std::path::{Path, PathBuf};
 
-use agent::inspect::{self, PointDiff, ShownItem, VerifyReport};
+use agent::inspect::{self, ShownItem, VerifyReport};
 use agent::point_store::PointSelector;
 use agent::shown::plain;
 use clap::Args;
@@ -14,8 +14,7 @@ use proto_types::{ByteCount, PointName};
 use serde::Serialize;
 
 use super::super::opening::{
-    Found, KeyArgs, OptionalKeyArgs, PointKey, TrustView, in_file, in_fleet, point_name,
-    require_whole,
+    Found, OptionalKeyArgs, PointKey, TrustView, in_file, in_fleet, point_name, require_whole,
 };
 use crate::context::Context;
 use crate::error::{CliError, Result};
@@ -42,19 +41,6 @@ pub struct ShowArgs {
     which: WhichArgs,
     #[command(flatten)]
     key: OptionalKeyArgs,
-}
-
-/// Arguments of `backup diff`.
-#[derive(Debug, Args)]
-pub struct DiffArgs {
-    /// The older point
-    #[arg(value_name = "OLD", value_parser = point_name)]
-    pub old: PointName,
-    /// The newer point
-    #[arg(value_name = "NEW", value_parser = point_name)]
-    pub new: PointName,
-    #[command(flatten)]
-    key: KeyArgs,
 }
 
 /// Arguments of `backup verify`.
@@ -166,82 +152,12 @@ fn item_rows(items: &[ShownItem]) -> String {
 }
 
 /// What a record says of itself, to stand behind its path.
-fn about(item: &ShownItem) -> String {
+pub(super) fn about(item: &ShownItem) -> String {
     item.about.as_ref().map(|about| format!(" ({})", plain(about))).unwrap_or_default()
 }
 
-fn shown_path(item: &ShownItem) -> String {
+pub(super) fn shown_path(item: &ShownItem) -> String {
     if item.path.is_empty() { ".".to_owned() } else { plain(&item.path) }
-}
-
-#[derive(Serialize)]
-struct DiffView {
-    old: String,
-    new: String,
-    trust: TrustView,
-    #[serde(flatten)]
-    diff: PointDiff,
-}
-
-pub(super) async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
-    let key = arguments.key.read()?;
-    let open = async |name: &PointName| {
-        let selector = PointSelector::Sequence(name.sequence);
-        let found = in_fleet(context, &name.cluster, selector, ReadPurpose::Drill).await?;
-        found.open(&key, context).await
-    };
-    let old = open(&arguments.old).await?;
-    let new = open(&arguments.new).await;
-    let compared = new.and_then(|new| Ok((inspect::diff(&old, &new)?, new)));
-    old.store().end().await;
-    let (diff, new) = compared?;
-    new.store().end().await;
-    let view = DiffView {
-        old: arguments.old.to_string(),
-        new: arguments.new.to_string(),
-        trust: TrustView::of(&new),
-        diff,
-    };
-    view.trust.warn(&context.screen);
-    context.screen.show(&view, |view| diff_lines(&view.diff))
-}
-
-fn diff_lines(diff: &PointDiff) -> String {
-    let mut lines: Vec<(String, String)> = Vec::new();
-    for item in &diff.added {
-        lines.push((
-            shown_path(item),
-            format!("+ {} {}{}", item.kind, shown_path(item), about(item)),
-        ));
-    }
-    for item in &diff.removed {
-        lines.push((
-            shown_path(item),
-            format!("- {} {}{}", item.kind, shown_path(item), about(item)),
-        ));
-    }
-    for change in &diff.changed {
-        let what = match (change.content, change.metadata) {
-            (true, true) => "content and attributes",
-            (true, false) => "content",
-            (false, _) => "attributes",
-        };
-        let what = match (&change.old.about, &change.new.about) {
-            (Some(old), Some(new)) if old != new => plain(&format!("was: {old}; is: {new}")),
-            _ => what.to_owned(),
-        };
-        let path = shown_path(&change.new);
-        lines.push((path.clone(), format!("~ {} {path} ({what})", change.new.kind)));
-    }
-    lines.sort();
-    let mut text: String = lines.into_iter().map(|(_, line)| format!("{line}\n")).collect();
-    text.push_str(&format!(
-        "{} added, {} removed, {} changed\n",
-        diff.added.len(),
-        diff.removed.len(),
-        diff.changed.len()
-    ));
-    text
 }
 
 #[derive(Serialize)]

@@ -81,25 +81,7 @@ impl KubernetesArgs {
                  pod,service,deploy,statefulset,daemonset,cronjob,job,hpa",
             ));
         }
-        let mut labels = BTreeMap::new();
-        for text in &self.label {
-            let (key, value) = match text.split_once('=') {
-                // `kubectl` takes two as well.
-                Some((key, value)) => (key, Some(value.trim_start_matches('=').to_owned())),
-                None => (text.as_str(), None),
-            };
-            if key.is_empty() {
-                return Err(CliError::usage(format!("--label: {text:?} has no key")));
-            }
-            if key.contains(['!', '(', ')', ' ']) {
-                return Err(CliError::usage(format!(
-                    "--label: {text:?} is no label: write KEY=VALUE or KEY; nothing else chooses here"
-                )));
-            }
-            if labels.insert(key.to_owned(), value).is_some() {
-                return Err(CliError::usage(format!("--label: {key} is there twice")));
-            }
-        }
+        let labels = crate::label_choice::read("--label", &self.label)?;
         let (kinds, namespaces) = (self.kind.clone(), self.namespace.clone());
         let filter = ObjectFilter { kinds, namespaces, labels };
         Ok((!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn Filter>))

@@ -10,7 +10,7 @@ use proto::v1::ReadPurpose;
 
 use super::Way;
 use crate::error::Result;
-use crate::verbs::backup::history::since;
+use crate::verbs::backup::lost::since;
 use crate::verbs::opening::in_fleet;
 
 /// Gives each part of a plan the later point that it asks for. What is in `given` has to be given back to the fleet.

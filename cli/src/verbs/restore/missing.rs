@@ -18,7 +18,7 @@ use super::{Way, targets};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::Screen;
-use crate::verbs::backup::history::Lost;
+use crate::verbs::backup::lost::Lost;
 use crate::when;
 
 /// Links that are told one by one.

@@ -124,7 +124,7 @@ fn point_head(info: &PointInfo, safety_file: bool, zone: &TimeZone, now: LogTime
 }
 
 /// What the signed manifest says is not proved, whatever the store says of it.
-pub(super) fn not_proved(opened: &OpenedPoint) -> Vec<ProofInfo> {
+pub(crate) fn not_proved(opened: &OpenedPoint) -> Vec<ProofInfo> {
     let unproved = |proof: &Proof| {
         let (state, reason) = match &proof.state {
             ProofState::Proved => return None,

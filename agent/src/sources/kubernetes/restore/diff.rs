@@ -5,12 +5,9 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use similar::TextDiff;
 
+use super::super::told::SHOWN;
 use super::plan::{KubePlan, PlannedObject};
 use crate::restore::{Action, Difference};
-
-/// What says nothing of a Secret's content. Annotations do: tools keep copies of whole objects there,
-/// some of them packed, and each in a place of its own.
-const SHOWN: [&str; 5] = ["apiVersion", "kind", "metadata", "type", "immutable"];
 
 /// Describes every object of the plan that is not as it was.
 pub(super) fn diff(plan: &KubePlan) -> Vec<Difference> {

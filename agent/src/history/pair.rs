@@ -1,0 +1,105 @@
+//! An item as two points have it, and what their manifests alone say of the difference. Pure.
+
+use bundle::{Item, ItemKind, Location, Piece};
+
+use crate::archives::about;
+use crate::point_store::PointInfo;
+
+/// How an item differs from what the points before had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Change {
+    /// It was not there before.
+    Added,
+    /// Its content is another.
+    Changed,
+    /// Only mode, owner, times, links or extended attributes are others.
+    Attributes,
+    /// It was sealed with other keys, so that only its content can tell.
+    Sealed,
+    /// It is gone.
+    Deleted,
+}
+
+/// An item that two points may hold differently.
+#[derive(Debug, Clone)]
+pub struct Pair {
+    /// As the newer has it; as the older, where it is gone.
+    pub item: Item,
+    /// As the older has it, where both do.
+    pub before: Option<Item>,
+    /// What the manifests say.
+    pub change: Change,
+}
+
+/// Whether equal contents have equal ids in two points.
+pub(crate) fn have_same_keys(one: &PointInfo, other: &PointInfo) -> bool {
+    (one.cluster, one.lineage) == (other.cluster, other.lineage)
+}
+
+/// Whether any of its content is in the key bundle.
+pub(super) fn is_key(item: &Item) -> bool {
+    item.content.iter().any(|piece| matches!(piece, Piece::Blob { location: Location::Key, .. }))
+}
+
+impl Pair {
+    /// None where nothing differs, or nobody asks for it.
+    pub(crate) fn of(
+        (old, new): (Option<&Item>, Option<&Item>),
+        has_same_keys: bool,
+        wanted: &dyn Fn(&Item) -> bool,
+    ) -> Option<Self> {
+        let change = match (old, new) {
+            (None, _) => Change::Added,
+            (_, None) => Change::Deleted,
+            (Some(old), Some(new)) if !old.same_content(new) => {
+                let may_be_same = !has_same_keys && old.size == new.size && new.size > 0;
+                if may_be_same { Change::Sealed } else { Change::Changed }
+            }
+            (Some(old), Some(new)) if !old.same_metadata(new) => Change::Attributes,
+            _ => return None,
+        };
+        let item = new.or(old).filter(|item| wanted(item) || old.is_some_and(wanted))?.clone();
+        Some(Self { item, before: new.and(old).cloned(), change })
+    }
+
+    /// As the older and the newer point have it.
+    #[must_use]
+    pub fn sides(&self) -> [Option<&Item>; 2] {
+        match self.change {
+            Change::Deleted => [Some(&self.item), None],
+            _ => [self.before.as_ref(), Some(&self.item)],
+        }
+    }
+
+    /// What differs beside content and time, a line each.
+    pub(super) fn attribute_lines(&self) -> Vec<String> {
+        let (Some(old), new) = (&self.before, &self.item) else { return Vec::new() };
+        let said = |item: &Item| {
+            [
+                ("kind", crate::inspect::word_of(item.kind).to_owned()),
+                ("mode", format!("{:04o}", item.mode)),
+                ("owner", format!("{}:{}", item.uid, item.gid)),
+                ("link", String::from_utf8_lossy(&item.link_target).into_owned()),
+                ("hard link", if item.hard_link.is_some() { "yes" } else { "no" }.to_owned()),
+                ("is", about(item).unwrap_or_default()),
+            ]
+        };
+        let differing = said(old).into_iter().zip(said(new)).filter(|(old, new)| old != new);
+        let mut lines: Vec<String> =
+            differing.map(|((name, old), (_, new))| format!("~ {name}: {old} -> {new}")).collect();
+        // Those of a record are its content.
+        if old.kind != ItemKind::Record && new.kind != ItemKind::Record {
+            let mut names: Vec<&[u8]> = Vec::new();
+            for (one, other) in [(old, new), (new, old)] {
+                let own = one.xattrs.iter().filter(|xattr| !other.xattrs.contains(xattr));
+                names.extend(own.map(|xattr| &xattr.name[..]));
+            }
+            names.sort_unstable();
+            names.dedup();
+            let line = |name| format!("~ extended attribute {}", String::from_utf8_lossy(name));
+            lines.extend(names.into_iter().map(line));
+        }
+        lines
+    }
+}

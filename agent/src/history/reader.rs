@@ -1,0 +1,258 @@
+//! Manifests and contents of any point of a cluster, read through one that is opened: with its keys as far as these
+//! go back, and then with those of the point's own key bundle. Only the opened one has a lease, so others may go.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bundle::{
+    BlobId, BlobOpener, BlobRef, Expect, Form, Item, Keyring, OpenError, Piece, Proof, Secrets,
+};
+use futures::{StreamExt, stream};
+use proto_types::{BundleId, Code, HeaderError, SigningPublicKey};
+use zeroize::Zeroizing;
+
+use super::{Items, Wanted};
+use crate::heads::KnownHeads;
+use crate::opened::{Claims, OpenedPoint, Opener, PointError, opening, unlock};
+use crate::point_store::{COPIES_TRIED_MAX, PointInfo, RangeRead, coalesce, read_all, read_whole};
+
+/// Ranges that are fetched at the same time. Most are one small object.
+const RANGES_AT_ONCE: usize = 16;
+
+/// The bytes of an item.
+pub(crate) type Content = Zeroizing<Vec<u8>>;
+
+/// What one manifest says.
+pub(super) struct Part {
+    pub(super) claims: Claims,
+    pub(super) signer: SigningPublicKey,
+    pub(super) predecessor: BundleId,
+    pub(super) proofs: Vec<Proof>,
+    pub(super) items: Items,
+}
+
+/// What a key bundle holds.
+#[derive(Clone)]
+struct Keys {
+    keyring: Arc<Keyring>,
+    secrets: Arc<Secrets>,
+    signer: SigningPublicKey,
+}
+
+/// Reads the points of one cluster.
+pub struct Reader<'a> {
+    pub(super) through: &'a OpenedPoint,
+    others: Option<(Vec<&'a Opener>, &'a KnownHeads)>,
+    /// Those that were opened so far, by their key bundles.
+    keys: Mutex<Vec<(BundleId, Keys)>>,
+}
+
+impl<'a> Reader<'a> {
+    /// Of this point alone.
+    #[must_use]
+    pub fn of(through: &'a OpenedPoint) -> Self {
+        let (keyring, secrets) = (through.keyring().clone(), through.secrets().clone());
+        let keys = Keys { keyring, secrets, signer: *through.signer() };
+        Self { through, others: None, keys: Mutex::new(vec![(through.info().key_bundle, keys)]) }
+    }
+
+    /// Of the other points of its cluster too, as far as its own keys or one of these open them.
+    #[must_use]
+    pub fn with(through: &'a OpenedPoint, openers: Vec<&'a Opener>, heads: &'a KnownHeads) -> Self {
+        Self { others: Some((openers, heads)), ..Self::of(through) }
+    }
+
+    fn known<T>(&self, look: impl FnOnce(&mut Vec<(BundleId, Keys)>) -> T) -> T {
+        look(&mut self.keys.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The keys of a point, from its own key bundle.
+    async fn keys_of(&self, info: &PointInfo) -> Result<Keys, PointError> {
+        let is_its = |(id, _): &&(BundleId, Keys)| *id == info.key_bundle;
+        if let Some((_, keys)) = self.known(|all| all.iter().find(is_its).cloned()) {
+            return Ok(keys);
+        }
+        let store = &**self.through.store();
+        let wraps = read_whole(store, info.wraps).await?;
+        let sealed = read_whole(store, info.key_bundle).await?;
+        let known = self.others.as_ref().and_then(|(_, heads)| heads.cluster(info.cluster));
+        // The newest keyring remembers the KEKs before its own.
+        let former = Opener::Keyring(self.through.keyring().clone());
+        let mut unlocked = unlock(info, &former, known, &wraps, &sealed);
+        for opener in self.others.iter().flat_map(|(openers, _)| openers) {
+            if unlocked.as_ref().is_err_and(|error| error.code() == Code::WrongKey) {
+                unlocked = unlock(info, opener, known, &wraps, &sealed);
+            }
+        }
+        let bundle = unlocked?.keys;
+        let signer = bundle.keyring.signing_key().public();
+        let (keyring, secrets) = (Arc::new(bundle.keyring), Arc::new(bundle.secrets));
+        let keys = Keys { keyring, secrets, signer };
+        self.known(|all| all.push((info.key_bundle, keys.clone())));
+        Ok(keys)
+    }
+
+    /// A manifest that a point needs; with `wanted` only those of its items.
+    pub(super) async fn manifest(
+        &self,
+        id: BundleId,
+        info: &PointInfo,
+        wanted: Option<&Wanted>,
+    ) -> Result<Part, PointError> {
+        let bytes = Arc::new(read_whole(&**self.through.store(), id).await?);
+        let open = async |keys: Keys| {
+            let (bytes, wanted) = (bytes.clone(), wanted.cloned());
+            let expect = Expect::of(info.fleet, info.cluster).signed_by(keys.signer).with_id(id);
+            let work = move || part(&bytes, &keys, &expect, wanted);
+            self.through.env().blocking("look into a manifest", work).await
+        };
+        for (_, keys) in self.known(|all| all.clone()).into_iter().rev() {
+            match open(keys).await? {
+                // Older than what these keys go back to, or of the time before they were lost.
+                Err(
+                    OpenError::UnknownDek(_) | OpenError::Header(HeaderError::WrongSigner { .. }),
+                ) => {}
+                opened => return opened.map_err(opening("the manifest")),
+            }
+        }
+        open(self.keys_of(info).await?).await?.map_err(opening("the manifest"))
+    }
+
+    /// Keys of which `has` is true: any that are known, or else the point's own.
+    async fn keys_with(
+        &self,
+        info: &PointInfo,
+        has: impl Fn(&Keys) -> bool,
+    ) -> Result<Keys, PointError> {
+        match self.known(|all| all.iter().rev().find(|(_, keys)| has(keys)).cloned()) {
+            Some((_, keys)) => Ok(keys),
+            None => self.keys_of(info).await,
+        }
+    }
+
+    /// The contents of items, each of its point; or why one cannot be had. A blob is fetched once.
+    ///
+    /// # Errors
+    /// When the fleet does not answer.
+    pub(super) async fn contents(
+        &self,
+        items: &[(&PointInfo, &Item)],
+    ) -> Result<Vec<Result<Content, String>>, PointError> {
+        let mut blobs: HashMap<BlobId, Result<Content, String>> = HashMap::new();
+        let mut wanted = Vec::new();
+        for (info, item) in items {
+            for piece in &item.content {
+                let Piece::Blob { id, .. } = piece else { continue };
+                if blobs.contains_key(id) {
+                    continue;
+                }
+                let found = match piece.config_blob() {
+                    Some((bundle, blob)) => {
+                        let keys = self.keys_with(info, |keys| keys.keyring.has_dek(&blob.dek));
+                        keys.await.map(|keys| {
+                            wanted.push((bundle, blob, keys.keyring));
+                            Content::default()
+                        })
+                    }
+                    None => self.secret(info, id).await,
+                };
+                blobs.insert(*id, lasting(found)?);
+            }
+        }
+        let mut ranges = stream::iter(coalesce(wanted))
+            .map(|range| async move {
+                let range = Arc::new(range);
+                (self.open_range(&range).await, range)
+            })
+            .buffer_unordered(RANGES_AT_ONCE);
+        while let Some((plains, range)) = ranges.next().await {
+            let ids = range.blobs.iter().map(|(blob, _)| blob.id);
+            match lasting(plains)? {
+                Ok(plains) => blobs.extend(ids.zip(plains.into_iter().map(Ok))),
+                Err(error) => blobs.extend(ids.map(|id| (id, Err(error.clone())))),
+            }
+        }
+        let content = |(_, item): &(&PointInfo, &Item)| {
+            let mut bytes = Content::new(Vec::with_capacity(item.size as usize));
+            for piece in &item.content {
+                match piece {
+                    Piece::Blob { id, .. } => bytes.extend_from_slice(blobs[id].as_ref()?),
+                    Piece::Hole { len } => bytes.extend(std::iter::repeat_n(0, *len as usize)),
+                }
+            }
+            Ok::<_, String>(bytes)
+        };
+        Ok(items.iter().map(content).collect())
+    }
+
+    async fn secret(&self, info: &PointInfo, id: &BlobId) -> Result<Content, PointError> {
+        let keys = self.keys_with(info, |keys| keys.secrets.get(id).is_some()).await?;
+        let secret = keys.secrets.get(id).ok_or(OpenError::MissingSecret(*id));
+        Ok(secret.map_err(opening("the key bundle"))?.to_vec().into())
+    }
+
+    async fn open_range(
+        &self,
+        range: &Arc<RangeRead<Arc<Keyring>>>,
+    ) -> Result<Vec<Content>, PointError> {
+        let (store, PointInfo { fleet, cluster, .. }) = (self.through.store(), self.through.info());
+        let (fleet, cluster, mut tries) = (*fleet, *cluster, 1);
+        loop {
+            let bytes = read_all(&**store, range.bundle, range.offset, range.length).await?;
+            let shared = range.clone();
+            let opened = self.through.env().blocking("open blobs", move || {
+                let record = |blob: &BlobRef| {
+                    let start = (blob.record_range().start - shared.offset) as usize;
+                    bytes.get(start..start + blob.record_len() as usize).unwrap_or_default()
+                };
+                let mut plains = Vec::new();
+                for run in shared.blobs.chunk_by(|one, other| Arc::ptr_eq(&one.1, &other.1)) {
+                    let mut opener = BlobOpener::new(&run[0].1, fleet, cluster);
+                    for (blob, _) in run {
+                        plains.push(opener.open(record(blob), blob)?);
+                    }
+                }
+                Ok::<_, OpenError>(plains)
+            });
+            match opened.await? {
+                Err(error) if error.code() == Code::Damaged && tries < COPIES_TRIED_MAX => {
+                    tracing::warn!(bundle = %range.bundle, "a copy is damaged: reading another");
+                    tries += 1;
+                    store.suspect(range.bundle).await;
+                }
+                opened => return opened.map_err(opening("a config bundle")),
+            }
+        }
+    }
+}
+
+/// The outer error ends all reading: what does not answer now says nothing of a point. A bundle that is not found was
+/// asked for at every coordinator by then: its point was removed, or it is lost.
+pub(super) fn lasting<T>(found: Result<T, PointError>) -> Result<Result<T, String>, PointError> {
+    match found {
+        Err(error) if error.code().is_retryable() && error.code() != Code::BundleNotFound => {
+            Err(error)
+        }
+        found => Ok(found.map_err(|error| error.to_string())),
+    }
+}
+
+fn part(
+    bytes: &[u8],
+    keys: &Keys,
+    expect: &Expect,
+    wanted: Option<Wanted>,
+) -> Result<Part, OpenError> {
+    let opened = bundle::open_manifest(bytes, &keys.keyring, expect)?;
+    let (claims, predecessor) = (Claims::of(&opened), opened.file.header.header().predecessor);
+    let mut items = opened.manifest.items;
+    if let Some(wanted) = wanted {
+        items.retain(|item| wanted(item));
+        items.shrink_to_fit();
+    }
+    let items = match opened.manifest.form {
+        Form::Full => Items::full(items),
+        Form::Delta { removed, .. } => Items::delta(items, removed),
+    };
+    Ok(Part { claims, signer: keys.signer, predecessor, proofs: opened.manifest.proofs, items })
+}

@@ -1,0 +1,343 @@
+//! Puts changes in lines: decides which contents that takes, fetches them some megabytes at a time, and has each kind
+//! of source say what differs.
+
+use std::collections::{BTreeSet, HashSet};
+
+use bundle::{Item, ItemKey, ItemKind};
+use proto_types::{ByteCount, Sequence};
+
+use super::items::find;
+use super::lines::{Beside, Differing, FILES, HIDDEN, Telling, sizes};
+use super::pair::is_key;
+use super::reader::Content;
+use super::{Change, Likeness, Pair, Reader, Told};
+use crate::archives::is_snapshot;
+use crate::opened::PointError;
+use crate::point_store::PointInfo;
+use crate::sources::KINDS;
+
+/// Larger contents have no lines. No object of Kubernetes is larger.
+const TEXT_BYTES_MAX: u64 = 2 << 20;
+/// Larger ones under different keys are not compared.
+const COMPARED_BYTES_MAX: u64 = 32 << 20;
+/// A larger snapshot is not opened.
+const BESIDE_BYTES_MAX: u64 = 128 << 20;
+/// What is fetched together, unless one item takes more.
+const BATCH_BYTES: u64 = 16 << 20;
+/// All that one call fetches.
+const ALL_BYTES_MAX: u64 = 1 << 30;
+
+/// One of two points that are compared.
+#[derive(Clone, Copy)]
+pub struct Side<'a> {
+    /// What reads it.
+    pub reader: &'a Reader<'a>,
+    /// The point.
+    pub info: &'a PointInfo,
+    /// What it has beside the items that differ, sorted.
+    pub beside: &'a [Item],
+}
+
+/// What differs between an older and a newer point.
+pub struct Comparison<'a> {
+    /// The older and the newer.
+    pub sides: [Side<'a>; 2],
+    /// In the order of their keys.
+    pub pairs: &'a [Pair],
+}
+
+/// How much is told.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Detail {
+    /// All lines, however many and long they are.
+    pub is_full: bool,
+    /// Where each item belongs.
+    pub has_homes: bool,
+}
+
+fn tellings() -> impl Iterator<Item = &'static Telling> {
+    KINDS.into_iter().filter_map(|kind| kind.telling)
+}
+
+fn key_in(source: &str, path: &str) -> ItemKey {
+    ItemKey { source: source.to_owned(), path: path.as_bytes().to_vec() }
+}
+
+/// The items of a point that it takes to put these pairs in lines, sorted.
+pub(crate) fn beside<'i>(pairs: &[Pair], get: impl Fn(&ItemKey) -> Option<&'i Item>) -> Vec<Item> {
+    let items = pairs.iter().flat_map(Pair::sides).flatten();
+    let sources: BTreeSet<&str> = items.map(|item| item.key.source.as_str()).collect();
+    let names: BTreeSet<&str> = tellings().flat_map(|of| of.beside).copied().collect();
+    let mut found = Vec::new();
+    for source in sources {
+        let Some(root) = get(&key_in(source, "")).filter(|root| root.kind == ItemKind::Record)
+        else {
+            continue;
+        };
+        found.push(root.clone());
+        found.extend(names.iter().filter_map(|name| get(&key_in(source, name))).cloned());
+    }
+    found
+}
+
+/// One pair for which something is fetched.
+struct Task<'a> {
+    /// Its place in its comparison.
+    place: usize,
+    pair: &'a Pair,
+    is_key: bool,
+    /// Whether its contents are compared, and not only read for its home.
+    is_compared: bool,
+}
+
+impl<'a> Task<'a> {
+    /// The items to fetch, with their sides.
+    fn needs(&self) -> impl Iterator<Item = (usize, &'a Item)> + use<'a> {
+        let sides = self.pair.sides().into_iter().enumerate();
+        let there: Vec<_> = sides.filter_map(|(side, item)| Some((side, item?))).collect();
+        let skipped = if self.is_compared { 0 } else { there.len() - 1 };
+        there.into_iter().skip(skipped)
+    }
+}
+
+/// Pairs of one source and one comparison, which one kind tells together.
+struct Job<'a> {
+    number: usize,
+    sides: [Side<'a>; 2],
+    telling: &'static Telling,
+    roots: [Option<&'a Item>; 2],
+    /// Files beside the pairs, with their sides.
+    beside: Vec<(usize, &'static str, &'a Item)>,
+    tasks: Vec<Task<'a>>,
+    /// Of the tasks.
+    bytes: u64,
+}
+
+impl Job<'_> {
+    fn all_bytes(&self) -> u64 {
+        self.bytes + self.beside.iter().map(|(.., item)| item.size).sum::<u64>()
+    }
+}
+
+/// What each pair of each comparison reads as. Where there is too much to fetch, the first ones have lines.
+///
+/// # Errors
+/// When the fleet does not answer. Content that is damaged or gone is told of instead.
+pub async fn tell(all: &[Comparison<'_>], detail: Detail) -> Result<Vec<Vec<Told>>, PointError> {
+    // What is a key in one of these points is one in all.
+    let items = all.iter().flat_map(|of| of.pairs).flat_map(Pair::sides).flatten();
+    let keys: HashSet<&ItemKey> = items.filter(|item| is_key(item)).map(|item| &item.key).collect();
+    let (mut told, mut jobs) = (Vec::new(), Vec::new());
+    for (number, comparison) in all.iter().enumerate() {
+        told.push(plan(number, comparison, (&keys, detail), &mut jobs));
+    }
+    let (mut batch, mut bytes, mut left) = (Vec::new(), 0, ALL_BYTES_MAX);
+    for job in jobs {
+        let Some(rest) = left.checked_sub(job.all_bytes()) else {
+            let limit = ByteCount::new(ALL_BYTES_MAX);
+            for task in job.tasks.iter().filter(|task| task.is_compared) {
+                let note = format!("not read: more than {limit} differs, ask for less at a time");
+                told[job.number][task.place].note = Some(note);
+            }
+            continue;
+        };
+        (left, bytes) = (rest, bytes + job.all_bytes());
+        batch.push(job);
+        if bytes >= BATCH_BYTES {
+            run(&std::mem::take(&mut batch), detail, &mut told).await?;
+            bytes = 0;
+        }
+    }
+    run(&batch, detail, &mut told).await?;
+    for (comparison, told) in all.iter().zip(&mut told) {
+        for (pair, told) in comparison.pairs.iter().zip(told) {
+            told.add_attributes(pair.attribute_lines());
+        }
+    }
+    Ok(told)
+}
+
+/// What the manifests alone say of each pair; and jobs for those of which contents say more.
+fn plan<'a>(
+    number: usize,
+    Comparison { sides, pairs }: &Comparison<'a>,
+    (keys, detail): (&HashSet<&ItemKey>, Detail),
+    jobs: &mut Vec<Job<'a>>,
+) -> Vec<Told> {
+    let mut all = Vec::new();
+    for (place, pair) in pairs.iter().enumerate() {
+        let sources =
+            [pair.before.as_ref().unwrap_or(&pair.item), &pair.item].map(|of| &of.key.source);
+        let roots = [0, 1].map(|side| find(sides[side].beside, &key_in(sources[side], "")));
+        let root = roots[1].or(roots[0]);
+        let is_known =
+            |of: &&Telling| pair.sides().iter().flatten().all(|item| (of.knows)(item, root));
+        let telling = tellings().find(is_known);
+        let is_key_there = |side: &Side<'_>| {
+            let point = side.reader.through;
+            // A safety file has its keys among all else.
+            point.is_safety_file()
+                || find(&point.manifest().items, &pair.item.key).is_some_and(is_key)
+        };
+        let is_key = pair.sides().iter().flatten().any(|item| keys.contains(&item.key))
+            || sides.iter().any(is_key_there)
+            // Beside a server's state is what opens it. So is an item that was of another kind.
+            || telling.is_none()
+                && (root.is_some() || pair.sides().iter().flatten().any(|item| is_told(item, root)));
+        let (mut told, is_compared) = outline(pair, telling.is_some(), is_key, root.is_some());
+        let telling = telling.unwrap_or(&FILES);
+        if detail.has_homes {
+            told.home = (telling.home)(&pair.item, &[]);
+        }
+        let mut beside = Vec::new();
+        for (side, name) in (0..2).flat_map(|side| telling.beside.iter().map(move |of| (side, *of)))
+        {
+            let item = find(sides[side].beside, &key_in(sources[side], name));
+            beside.extend(item.map(|item| (side, name, item)));
+        }
+        let large = beside.iter().find(|(.., item)| is_compared && item.size > BESIDE_BYTES_MAX);
+        let reads_home = detail.has_homes && telling.home_reads && pair.item.size <= TEXT_BYTES_MAX;
+        if let Some((_, name, item)) = large {
+            told.note =
+                Some(format!("{name} is too large to look into, {}", ByteCount::new(item.size)));
+        } else if is_compared || reads_home {
+            let task = Task { place, pair, is_key, is_compared };
+            let bytes = task.needs().map(|(_, item)| item.size).sum();
+            let has_room = |job: &&mut Job<'a>| {
+                job.number == number
+                    && std::ptr::eq(job.telling, telling)
+                    && job.tasks[0].pair.item.key.source == pair.item.key.source
+                    && job.bytes + bytes <= BATCH_BYTES
+            };
+            // Mounts lie between secrets, and one opening of a snapshot is to serve them all.
+            if let Some(job) = jobs.iter_mut().rev().take(KINDS.len()).find(has_room) {
+                job.bytes += bytes;
+                job.tasks.push(task);
+            } else {
+                let (sides, tasks) = (*sides, vec![task]);
+                jobs.push(Job { number, sides, telling, roots, beside, tasks, bytes });
+            }
+        }
+        all.push(told);
+    }
+    all
+}
+
+fn is_told(item: &Item, root: Option<&Item>) -> bool {
+    tellings().any(|of| (of.knows)(item, root))
+}
+
+/// What is said of a pair's content without reading it, and whether to read it. `is_told`: its kind of source has
+/// lines for it. `is_of_server`: its source has a record at its root.
+fn outline(pair: &Pair, is_told: bool, is_key: bool, is_of_server: bool) -> (Told, bool) {
+    let said = |likeness, note: &str| (Told::noted(likeness, note), false);
+    let bare = |likeness| Told { likeness, ..Told::default() };
+    let (Some(old), new) = (&pair.before, &pair.item) else { return (Told::default(), false) };
+    let is_sealed = pair.change == Change::Sealed;
+    let (largest, sizes) = (old.size.max(new.size), sizes([old.size, new.size]));
+    match new.kind {
+        _ if pair.change == Change::Attributes => (bare(Likeness::Same), false),
+        ItemKind::Record if old.kind != new.kind => (Told::default(), false),
+        ItemKind::Record if is_told => (Told::default(), true),
+        ItemKind::Record if new.key.path.is_empty() => (bare(Likeness::Restless), false),
+        ItemKind::Record => said(Likeness::Differs, "what it holds differs (hidden)"),
+        _ if !old.kind.is_bytes() || !new.kind.is_bytes() => (Told::default(), false),
+        _ if is_of_server && is_snapshot(new) => {
+            said(Likeness::Restless, "a snapshot, which no two backups have alike")
+        }
+        _ if is_sealed && largest > COMPARED_BYTES_MAX => {
+            said(Likeness::Unknown, &format!("not compared: under other keys, and large, {sizes}"))
+        }
+        _ if is_sealed => (bare(Likeness::Unknown), true),
+        _ if is_key && !is_told => said(Likeness::Differs, HIDDEN),
+        _ if largest > TEXT_BYTES_MAX => (too_large(old.size, new.size), false),
+        _ => (Told::default(), true),
+    }
+}
+
+fn too_large(old: u64, new: u64) -> Told {
+    let note = format!("content differs, too large for lines, {}", sizes([old, new]));
+    Told::noted(Likeness::Differs, note)
+}
+
+/// The content of an item; or of which point it cannot be had, and why.
+type Fetched = Result<Content, (Sequence, String)>;
+
+/// Fetches what some jobs need: of each, what is beside its tasks, and then what these need.
+async fn fetch(jobs: &[Job<'_>]) -> Result<Vec<Fetched>, PointError> {
+    let mut wanted: Vec<(Side<'_>, &Item)> = Vec::new();
+    for job in jobs {
+        let beside = job.beside.iter().map(|(side, _, item)| (*side, *item));
+        let needs = beside.chain(job.tasks.iter().flat_map(Task::needs));
+        wanted.extend(needs.map(|(side, item)| (job.sides[side], item)));
+    }
+    let mut fetched: Vec<Option<Fetched>> = wanted.iter().map(|_| None).collect();
+    while let Some(next) = fetched.iter().position(Option::is_none) {
+        let reader = wanted[next].0.reader;
+        let places = (next..wanted.len()).filter(|at| std::ptr::eq(wanted[*at].0.reader, reader));
+        let places: Vec<usize> = places.collect();
+        let items: Vec<_> = places.iter().map(|at| (wanted[*at].0.info, wanted[*at].1)).collect();
+        for (at, content) in places.into_iter().zip(reader.contents(&items).await?) {
+            fetched[at] = Some(content.map_err(|why| (wanted[at].0.info.sequence, why)));
+        }
+    }
+    Ok(fetched.into_iter().flatten().collect())
+}
+
+/// Does some jobs, and notes what they find.
+async fn run(jobs: &[Job<'_>], detail: Detail, all: &mut [Vec<Told>]) -> Result<(), PointError> {
+    let mut fetched = fetch(jobs).await?.into_iter();
+    let (mut works, mut places) = (Vec::new(), Vec::new());
+    for job in jobs {
+        let mut beside = job.roots.map(|root| Beside { root: root.cloned(), files: Vec::new() });
+        let mut lacking = None;
+        for ((side, name, _), content) in job.beside.iter().zip(&mut fetched) {
+            match content {
+                Ok(content) => beside[*side].files.push((*name, content)),
+                Err(unread) => lacking = Some(unread),
+            }
+        }
+        let mut differing = Vec::new();
+        for task in &job.tasks {
+            let told = &mut all[job.number][task.place];
+            let own: Vec<Fetched> = fetched.by_ref().take(task.needs().count()).collect();
+            let own: Result<Vec<Content>, _> = own.into_iter().collect();
+            let own = match lacking.clone().map_or(own, Err) {
+                Ok(own) => own,
+                Err((sequence, why)) => {
+                    if task.is_compared {
+                        told.note = Some(format!("not read from point {sequence}: {why}"));
+                        told.unread = Some((sequence, why));
+                    }
+                    continue;
+                }
+            };
+            let item = &task.pair.item;
+            if let Some(newest) = own.last().filter(|_| detail.has_homes) {
+                told.home = (job.telling.home)(item, newest);
+            }
+            let Ok(contents) = <[Content; 2]>::try_from(own) else { continue };
+            if item.kind != ItemKind::Record && contents[0] == contents[1] {
+                told.likeness = Likeness::Same;
+            } else if item.size > TEXT_BYTES_MAX {
+                *told = Told { home: told.home.clone(), ..too_large(item.size, item.size) };
+            } else {
+                differing.push(Differing { item: item.clone(), contents, is_key: task.is_key });
+                places.push((job.number, task.place));
+            }
+        }
+        if !differing.is_empty() {
+            works.push((job.telling, differing, beside));
+        }
+    }
+    let Some(first) = jobs.first() else { return Ok(()) };
+    let said = first.sides[0].reader.through.env().blocking("put changes in lines", move || {
+        let said = works.iter().flat_map(|(of, differing, beside)| (of.tell)(differing, beside));
+        said.map(|told| told.finished(detail.is_full)).collect::<Vec<_>>()
+    });
+    for ((number, place), said) in places.into_iter().zip(said.await?) {
+        let told = &mut all[number][place];
+        *told = Told { home: std::mem::take(&mut told.home), ..said };
+    }
+    Ok(())
+}

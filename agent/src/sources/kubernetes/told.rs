@@ -1,0 +1,168 @@
+//! The lines in which two states of an object differ, and the application that it belongs to. Values of Secrets, and of
+//! objects that are kept among the keys, are never shown. Pure.
+
+use bundle::{Item, ItemKind};
+use serde_json::Value;
+
+use super::managers;
+use super::name::ObjectName;
+use crate::history::fields::{Values, fields_of, hidden, shown, within};
+use crate::history::lines::{Differing, HIDDEN, Telling};
+use crate::history::{Home, Likeness, Told};
+
+pub(super) static TELLING: Telling = Telling {
+    knows: |item, _| item.kind == ItemKind::Object,
+    beside: &[],
+    tell: |all, _| all.iter().map(tell).collect(),
+    home,
+    home_reads: true,
+};
+
+/// What says nothing of a Secret's content. Annotations do: tools keep copies of whole objects there,
+/// some of them packed, and each in a place of its own.
+pub(super) const SHOWN: [&str; 5] = ["apiVersion", "kind", "metadata", "type", "immutable"];
+/// A copy of all that is told anyway.
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// Where an object names its application, the widest first.
+const APPS: [(&str, &str); 5] = [
+    ("annotations", "meta.helm.sh/release-name"),
+    ("labels", "app.kubernetes.io/instance"),
+    ("labels", "app.kubernetes.io/name"),
+    ("labels", "app"),
+    ("labels", "k8s-app"),
+];
+
+fn tell(Differing { item, contents, is_key }: &Differing) -> Told {
+    let parsed = |bytes: &[u8]| serde_json::from_slice(bytes).ok().filter(Value::is_object);
+    let (Some(name), Some(mut old), Some(mut new)) =
+        (ObjectName::parse(&item.key.path), parsed(&contents[0]), parsed(&contents[1]))
+    else {
+        return Told::noted(Likeness::Differs, HIDDEN);
+    };
+    // Of a kind that is kept among the keys nobody knows where its secrets are.
+    let open =
+        if name.kind.is("", "Secret") { Some(&SHOWN[..]) } else { is_key.then(|| &SHOWN[..3]) };
+    let has_other_managers = managers::take(&mut old) != managers::take(&mut new);
+    let mut lines = Vec::new();
+    for (field, values) in fields_of([Some(&old), Some(&new)]).unwrap_or_default() {
+        let path = within("", field);
+        match open {
+            _ if field == "metadata" => of_metadata(values, open.is_some(), &mut lines),
+            Some(open) if !open.contains(&field) => hide(&path, values, &mut lines),
+            _ => shown(&path, values, &mut lines),
+        }
+    }
+    match lines.is_empty() {
+        false => Told::of(lines),
+        true if has_other_managers => {
+            Told::noted(Likeness::Restless, "only who owns its fields differs")
+        }
+        true => Told::noted(Likeness::Differs, "the same fields, written otherwise"),
+    }
+}
+
+fn of_metadata(values: Values<'_>, is_secret: bool, lines: &mut Vec<String>) {
+    for (field, values) in fields_of(values).unwrap_or_default() {
+        let path = within("metadata", field);
+        match fields_of(values).filter(|_| field == "annotations") {
+            _ if is_secret && field == "annotations" => hide(&path, values, lines),
+            Some(annotations) => annotations.into_iter().for_each(|(name, values)| match name {
+                LAST_APPLIED => hidden(&within(&path, name), values, lines),
+                _ => shown(&within(&path, name), values, lines),
+            }),
+            None => shown(&path, values, lines),
+        }
+    }
+}
+
+/// Names the keys that differ, and nothing beneath them.
+fn hide(path: &str, values: Values<'_>, lines: &mut Vec<String>) {
+    match fields_of(values) {
+        Some(all) => all.into_iter().for_each(|(name, of)| hidden(&within(path, name), of, lines)),
+        None => hidden(path, values, lines),
+    }
+}
+
+fn home(item: &Item, content: &[u8]) -> Home {
+    #[derive(Default, serde::Deserialize)]
+    struct Object {
+        metadata: Value,
+    }
+    let Some(name) = ObjectName::parse(&item.key.path) else { return Home::default() };
+    if name.kind.is("", "Namespace") {
+        return Home { within: Some(name.name), app: None };
+    }
+    let Object { metadata } = serde_json::from_slice(content).unwrap_or_default();
+    let named = APPS.iter().find_map(|(among, key)| metadata[among][key].as_str());
+    let app = named.or_else(|| metadata["ownerReferences"][0]["name"].as_str());
+    Home { within: name.namespace, app: app.map(str::to_owned) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::history::tests::item;
+
+    fn told(path: &str, objects: [Value; 2], is_key: bool) -> Told {
+        let contents = objects.map(|object| object.to_string().into_bytes().into());
+        tell(&Differing { item: item("prod", path, ItemKind::Object, 1), contents, is_key })
+    }
+
+    #[test]
+    fn kubernetes_values_of_secrets_are_told_to_differ_and_never_shown() {
+        let object = |value: &str| {
+            json!({"kind": "Any", "type": value.len(), "token": value, "data": {"password": value, "same": "hunter"},
+                "spec": {"deep": {value: 1}},
+                "metadata": {"labels": {"v": value.len()}, "annotations": {LAST_APPLIED: value, "packed": value}}})
+        };
+        let both = || [object("hunter2"), object("hunter22")];
+        let secret = told("core/Secret/shop/db", both(), false).lines;
+        assert_eq!(
+            secret,
+            [
+                "~ data.password: differs (hidden)",
+                &format!("~ metadata.annotations[\"{LAST_APPLIED}\"]: differs (hidden)"),
+                "~ metadata.annotations.packed: differs (hidden)",
+                "- metadata.labels.v: 7",
+                "+ metadata.labels.v: 8",
+                "~ spec.deep: differs (hidden)",
+                "~ token: differs (hidden)",
+                "- type: 7",
+                "+ type: 8",
+            ]
+        );
+        let key = told("example.com/Safe/shop/db", both(), true).lines;
+        assert_eq!(
+            (&key[..7], &key[7..]),
+            (&secret[..7], &["~ type: differs (hidden)".to_owned()][..])
+        );
+        let open = told("core/ConfigMap/shop/db", both(), false).lines;
+        assert!(open.contains(&"+ data.password: \"hunter22\"".to_owned()), "{open:?}");
+    }
+
+    #[test]
+    fn kubernetes_objects_belong_to_their_namespace_and_application() {
+        for (path, metadata, within, app) in [
+            (
+                "apps/Deployment/shop/a",
+                json!({"labels": {"app": "web"}}),
+                Some("shop"),
+                Some("web"),
+            ),
+            (
+                "core/Secret/shop/a",
+                json!({"ownerReferences": [{"name": "db"}]}),
+                Some("shop"),
+                Some("db"),
+            ),
+            ("core/Namespace/shop", json!({"labels": {"app": "web"}}), Some("shop"), None),
+            ("storage.k8s.io/StorageClass/fast", json!({}), None, None),
+        ] {
+            let content = json!({"metadata": metadata}).to_string();
+            let found = home(&item("prod", path, ItemKind::Object, 1), content.as_bytes());
+            assert_eq!((found.within.as_deref(), found.app.as_deref()), (within, app), "{path}");
+        }
+    }
+}

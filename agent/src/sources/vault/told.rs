@@ -1,0 +1,82 @@
+//! Which fields of a secret differ between two points, out of their snapshots; never a value. Pure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use agent_archive::vault::{Secret, field_changes};
+use agent_archive::{Product, Snapshot};
+use serde_json::value::RawValue;
+
+use super::key_file::KeyFile;
+use super::records::is_secret;
+use crate::archives::{KEYS, Origin, file_of};
+use crate::history::fields::within;
+use crate::history::lines::{Beside, Differing, Telling, in_folder};
+use crate::history::{Likeness, Told};
+
+const SNAPSHOTS: [&str; 2] = [file_of(Product::Vault), file_of(Product::Consul)];
+
+pub(super) static TELLING: Telling = Telling {
+    knows: |item, _| is_secret(item),
+    beside: &[SNAPSHOTS[0], SNAPSHOTS[1], KEYS],
+    tell,
+    // Its mount, and the first folder in that.
+    home: |item, _| in_folder(item, 2),
+    home_reads: false,
+};
+
+fn tell(all: &[Differing], beside: &[Beside; 2]) -> Vec<Told> {
+    let paths: Vec<_> = all.iter().map(|of| String::from_utf8_lossy(&of.item.key.path)).collect();
+    let [old, new] = beside.each_ref().map(|of| secrets(of, paths.iter().map(|path| &**path)));
+    let one = |path: &str| match (&old, &new) {
+        (Ok(old), Ok(new)) => match old.get(path).zip(new.get(path)) {
+            Some((old, new)) => of_secret(old, new),
+            None => Told::noted(Likeness::Differs, "its fields are not known: a snapshot lacks it"),
+        },
+        (Err(why), _) | (_, Err(why)) => {
+            Told::noted(Likeness::Differs, format!("its fields are not known: {why}"))
+        }
+    };
+    paths.iter().map(|path| one(path)).collect()
+}
+
+fn secrets<'p>(
+    beside: &Beside,
+    paths: impl Iterator<Item = &'p str>,
+) -> Result<BTreeMap<String, Secret>, String> {
+    let bytes =
+        SNAPSHOTS.iter().find_map(|name| beside.file(name)).ok_or("a point has no snapshot")?;
+    let keys = beside.file(KEYS).and_then(|bytes| serde_json::from_slice::<KeyFile>(bytes).ok());
+    let keys = keys.ok_or("a point has no unseal keys")?.keys("the point");
+    let folder = beside.root.as_ref().and_then(Origin::of).and_then(|origin| origin.folder);
+    let outline =
+        Snapshot::check(Arc::new(bytes.to_vec())).and_then(|of| of.vault(folder.as_deref()));
+    let opened = outline.map_err(|flaw| flaw.to_string())?.open(&keys);
+    opened.map_err(|error| error.to_string())?.secrets(paths).map_err(|flaw| flaw.to_string())
+}
+
+fn newest(secret: &Secret) -> Option<&RawValue> {
+    secret.version(None)?.data.as_deref()
+}
+
+fn of_secret(old: &Secret, new: &Secret) -> Told {
+    let fields = field_changes(newest(old), newest(new), false).into_iter().map(|of| {
+        let field = within("data", &of.field);
+        match of.change {
+            "added" => format!("+ {field}: (hidden)"),
+            "removed" => format!("- {field}: (hidden)"),
+            _ => format!("~ {field}: differs (hidden)"),
+        }
+    });
+    let others = [
+        ("~ custom metadata", old.custom_metadata != new.custom_metadata),
+        ("~ settings", old.keeping != new.keeping),
+    ];
+    let others =
+        others.into_iter().filter(|(_, differs)| *differs).map(|(line, _)| line.to_owned());
+    let lines: Vec<String> = fields.chain(others).collect();
+    match lines.is_empty() {
+        true => Told::noted(Likeness::Differs, "its newest version has the same values"),
+        false => Told::of(lines),
+    }
+}

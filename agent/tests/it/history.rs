@@ -1,0 +1,51 @@
+//! Points that go between their listing and their reading.
+
+use agent::heads::KnownHeads;
+use agent::history::{self, Comparison, Detail, Reader, Side};
+use agent::point_store::PointInfo;
+use agent::progress::NoProgress;
+
+use crate::story::Story;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_passes_over_points_that_go_while_it_reads() {
+    let mut story = Story::begin().await;
+    let mut wires = Vec::new();
+    for dish in ["soup", "stew", "pie", "fish", "rice"] {
+        std::fs::write(story.source().join("menu"), format!("{dish}\n")).unwrap();
+        wires.insert(0, story.try_backup(true).await.unwrap());
+    }
+    let (newest, kek, heads) = (story.open(5).await, story.kek(), KnownHeads::nothing());
+    let info = |wire| PointInfo::from_wire(newest.info().fleet, wire).unwrap();
+    let mut points: Vec<PointInfo> = wires.into_iter().map(info).collect();
+    let reader = Reader::with(&newest, vec![&kek], &heads);
+    // Point 3 goes before its manifest is read, and point 1 before its content is.
+    let of_first = story.open(1).await.manifest().config_bundles();
+    for id in of_first.into_iter().chain([points[2].manifest]) {
+        story.fleet.lock().bundles.remove(&id.as_bytes()[..]).unwrap();
+    }
+    let named = history::Named::new("menu", None, &[]);
+    let wanted: history::Wanted = std::sync::Arc::new(move |item| named.is(item));
+    let (timeline, mut unread) =
+        history::timeline(&reader, &points, (&wanted, None), &NoProgress).await.unwrap();
+    let gaps: Vec<bool> = (0..4).map(|place| timeline.follows_gap(place)).collect();
+    assert_eq!(gaps, [false, true, false, false]);
+
+    let comparisons = timeline.steps.iter().map(|step| {
+        let side = |place: usize| Side {
+            reader: &reader,
+            info: &timeline.points[place].info,
+            beside: &[],
+        };
+        Comparison { sides: [side(step.newer + 1), side(step.newer)], pairs: &step.pairs }
+    });
+    let told = history::tell(&comparisons.collect::<Vec<_>>(), Detail::default()).await.unwrap();
+    assert_eq!(told[1][0].lines, ["@@ line 1", "- stew", "+ fish"]);
+    assert!(told[2][0].note.as_ref().unwrap().starts_with("not read from point 1"), "{told:?}");
+
+    // Only what is not listed any more was removed: all else is damage.
+    unread.extend(told[2][0].unread.clone());
+    points.remove(2);
+    let removed = history::take_removed(&mut unread, &points);
+    assert_eq!((removed.len(), removed[0].get(), unread.len(), unread[0].0.get()), (1, 3, 1, 1));
+}

@@ -1,0 +1,140 @@
+//! Where something is that a restore does not find, and what later points have: the search of `backup history`, for
+//! `restore`.
+
+use agent::OpenedPoint;
+use agent::history::{self, History, Named, Reader, Seen, Until, Wanted};
+use agent::shown::plain;
+use bundle::Item;
+
+use super::history::{counting, pattern};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::quoted;
+use crate::verbs::opening::PointKey;
+use crate::verbs::past::{Fleet, path_of};
+use crate::when;
+
+/// Searches the points of the fleet with a higher number than `after`.
+async fn search(
+    opened: &OpenedPoint,
+    key: &PointKey,
+    after: u64,
+    what: (&Wanted, Until),
+    context: &Context,
+) -> Result<History> {
+    let fleet = Fleet::connect(context)?;
+    let mut points = fleet.points(&opened.info().cluster_name, None).await?;
+    points.retain(|point| point.sequence.get() > after);
+    let heads = fleet.heads()?;
+    let reader = Reader::with(opened, vec![key.opener()], &heads);
+    let (bar, listener) = counting(context);
+    let found = history::search(&reader, &points, what, &listener).await;
+    bar.finish_and_clear();
+    Ok(found?)
+}
+
+/// What the points of the fleet that follow this one have.
+pub(crate) async fn since(
+    opened: &OpenedPoint,
+    key: &PointKey,
+    wanted: &Wanted,
+    context: &Context,
+) -> Result<History> {
+    search(opened, key, opened.info().sequence.get(), (wanted, Until::Beginning), context).await
+}
+
+/// What a restore that found nothing was about.
+pub(crate) struct Lost<'a> {
+    pub(crate) opened: &'a OpenedPoint,
+    pub(crate) key: &'a PointKey,
+    pub(crate) wanted: Wanted,
+    /// The names that were asked for, as they were written.
+    pub(crate) names: &'a [String],
+    /// Whether the point is an exported file's.
+    pub(crate) is_file: bool,
+    /// Whether labels were asked for, which are known only of what is opened.
+    pub(crate) is_by_label: bool,
+}
+
+impl Lost<'_> {
+    /// The error of that restore, with where it is.
+    pub(crate) async fn explain(&self, error: CliError, context: &Context) -> CliError {
+        let info = self.opened.info();
+        let cluster = &info.cluster_name;
+        let here = Seen::of(self.opened, &self.wanted);
+        let is_called_so = !here.items.is_empty();
+        let items = &self.opened.manifest().items;
+        // What is called so is not chosen for another reason: to name it again would not help.
+        let is_called = |name: &str, item: &Item| Named::new(name, None, &[]).is(item);
+        let alike =
+            |name: &String| history::nearest(name, items).filter(|item| !is_called(name, item));
+        let alike = || self.names.iter().find_map(alike);
+        if let Some(item) = here.items.iter().next().or_else(alike) {
+            let path = plain(&path_of(item));
+            if self.is_by_label && is_called_so {
+                let words = format!("{}; it has {path}, with other labels", error.message());
+                return CliError::new(error.code(), words);
+            }
+            let words = format!("{}; it has {path}", error.message());
+            let remedy = format!("--include {} names it", quoted(&pattern(item, info)));
+            return CliError::new(error.code(), words).with_remedy(remedy);
+        }
+        if self.is_file {
+            return error.with_remedy(
+                "a file holds one point: `strongroom backup history OBJECT` searches those of the fleet, \
+                 or several files with --from",
+            );
+        }
+        let found = search(self.opened, self.key, 0, (&self.wanted, Until::Found), context);
+        let history = match found.await {
+            Ok(history) => history,
+            Err(failed) => {
+                context.screen.note(&format!("other points were not searched: {failed}"));
+                return error;
+            }
+        };
+        let newest = history.seen.last().filter(|seen| !seen.items.is_empty());
+        let Some((seen, item)) = newest.and_then(|seen| Some((seen, seen.items.iter().next()?)))
+        else {
+            let unread = match history.unread.len() {
+                0 => String::new(),
+                more => format!("; {more} more could not be read with this key"),
+            };
+            let is_here = |item: &&Item| self.names.iter().any(|name| is_called(name, item));
+            if let Some(item) = items.iter().find(is_here) {
+                let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
+                let words = format!(
+                    "{}; it has {path} in the source {source}, which another option leaves out",
+                    error.message()
+                );
+                return CliError::new(error.code(), words);
+            }
+            let others = match (history.unread.len(), history.seen.len()) {
+                (0, _) => format!("no other recovery point of {cluster} has it either"),
+                (_, seen) => format!("it is in none of the {seen} that were read"),
+            };
+            let words = format!("{}; {others}{unread}", error.message());
+            return CliError::new(error.code(), words);
+        };
+        let path = path_of(item);
+        let more = match seen.items.len() {
+            1 => String::new(),
+            number => format!(" (and {} more)", number - 1),
+        };
+        let words = format!(
+            "{}; {}{more}{} is in {cluster}@{}, of {}: give --point {cluster}@{}",
+            error.message(),
+            plain(&path),
+            if self.is_by_label { ", whatever its labels," } else { "" },
+            seen.info.sequence,
+            when::local(seen.info.committed_ms, context.now.time_zone()),
+            seen.info.sequence,
+        );
+        let remedy = format!(
+            "`strongroom backup history {} --cluster {cluster}`, with the same key, prints when it \
+             changed, and what brings back each state",
+            quoted(&path)
+        );
+        CliError::new(error.code(), words).with_remedy(remedy)
+    }
+}

@@ -1,0 +1,214 @@
+//! `strongroom changes`: what changed in many clusters since a moment. Each cluster is read on its own; `view` puts
+//! together what belongs together.
+
+mod view;
+
+use agent::history::{self, Comparison, Detail, Side, Timeline, Told, Unread, Wanted};
+use agent::progress::NoProgress;
+use bundle::Origin;
+use clap::Args;
+use futures::{StreamExt, stream};
+use proto::v1;
+use proto_types::{Code, LogTime, Sequence};
+
+use super::opening::{PointKey, SeveralKeyArgs};
+use super::past::{Fleet, ItemArgs, LineArgs, Past};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::label_choice;
+use crate::output::count;
+use crate::when::Sense;
+use view::ChangesView;
+
+/// Clusters that are read at the same time, each with some requests of its own.
+const CLUSTERS_AT_ONCE: usize = 4;
+/// Clusters that an error names.
+const NAMED_MAX: usize = 10;
+
+/// Arguments of `changes`.
+#[derive(Debug, Args)]
+pub struct ChangesArgs {
+    /// From this moment on: 14:00, "yesterday 22:00", "2h ago"
+    #[arg(long, value_name = "MOMENT", default_value = "1h ago")]
+    pub since: String,
+    /// Up to this moment [default: now]
+    #[arg(long, value_name = "MOMENT")]
+    pub until: Option<String>,
+    /// Only clusters with this label, `key=value` or `key`; several, with commas too, must all be there
+    #[arg(
+        long,
+        short = 'l',
+        value_name = "LABEL",
+        value_delimiter = ',',
+        conflicts_with = "cluster"
+    )]
+    pub selector: Vec<String>,
+    /// Only this cluster; several with commas, or several times [default: all]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub cluster: Vec<String>,
+    #[command(flatten)]
+    items: ItemArgs,
+    /// Also what changes by itself: times of files, counters, the bytes of snapshots
+    #[arg(long)]
+    pub all: bool,
+    #[command(flatten)]
+    lines: LineArgs,
+    #[command(flatten)]
+    keys: SeveralKeyArgs,
+}
+
+/// What is asked of each cluster.
+struct Question<'a> {
+    fleet: &'a Fleet,
+    keys: &'a [PointKey],
+    since: LogTime,
+    until: Option<LogTime>,
+    wanted: Wanted,
+    is_full: bool,
+}
+
+/// What one cluster answered.
+struct Answer {
+    /// With the steps of the time that was asked for, and no others.
+    timeline: Timeline,
+    /// Of each pair of each step.
+    told: Vec<Vec<Told>>,
+    /// When its newest point was committed.
+    newest: LogTime,
+    unread: Unread,
+    /// Points that went while they were read.
+    removed: Vec<Sequence>,
+    is_origin_proven: bool,
+    /// Whether it has or had any item that was asked for.
+    has_any: bool,
+}
+
+pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()> {
+    let since = context.moment("--since", &arguments.since, Sense::Since)?;
+    let until = arguments.until.as_ref();
+    let until = until.map(|text| context.moment("--until", text, Sense::Until(Some(&since))));
+    let (since, until) = (since.time, until.transpose()?.map(|until| until.time));
+    if until.is_some_and(|until| until < since) {
+        return Err(CliError::usage("--until is before --since"));
+    }
+    let labels = label_choice::read("--selector", &arguments.selector)?;
+    let keys = arguments.keys.read()?;
+    let fleet = Fleet::connect(context)?;
+    let clusters = chosen(arguments, &labels, fleet.clusters().await?)?;
+    let (wanted, is_full) = (arguments.items.all(), arguments.lines.full);
+    let question = Question { fleet: &fleet, keys: &keys, since, until, wanted, is_full };
+    let bar = context.screen.count_bar().with_message("clusters");
+    bar.set_length(clusters.len() as u64);
+    let answers = stream::iter(&clusters)
+        .map(|cluster| async { (cluster.name.as_str(), question.ask(cluster, context).await) })
+        .buffer_unordered(CLUSTERS_AT_ONCE)
+        .inspect(|_| bar.inc(1));
+    let mut answers: Vec<(&str, Result<Option<Answer>>)> = answers.collect().await;
+    bar.finish_and_clear();
+    answers.sort_by_key(|(name, _)| *name);
+    let lacks_it = |answer: &Option<Answer>| {
+        answer.as_ref().is_none_or(|of| !of.has_any && of.unread.is_empty())
+    };
+    if let Some(error) = arguments.items.unmet(&count(answers.len() as u64, "cluster"))
+        && answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(lacks_it))
+    {
+        return Err(error);
+    }
+    let view = ChangesView::of(&answers, (since, until), arguments, context.now.time_zone());
+    context.screen.show(&view, |view| view.describe(&arguments.lines))?;
+    verdict(&answers)
+}
+
+/// The clusters that are asked for; never none.
+fn chosen(
+    arguments: &ChangesArgs,
+    labels: &label_choice::LabelChoice,
+    mut all: Vec<v1::Cluster>,
+) -> Result<Vec<v1::Cluster>> {
+    let remedy = "`strongroom cluster list` shows the clusters and their labels";
+    if let Some(name) = arguments.cluster.iter().find(|name| all.iter().all(|of| of.name != **name))
+    {
+        let words = format!("there is no cluster {name}");
+        return Err(CliError::new(Code::ClusterNotFound, words).with_remedy(remedy));
+    }
+    all.retain(|cluster| {
+        (arguments.cluster.is_empty() || arguments.cluster.contains(&cluster.name))
+            && label_choice::takes(labels, |key| cluster.labels.get(key))
+    });
+    let words = match labels.is_empty() {
+        _ if !all.is_empty() => return Ok(all),
+        true => "the fleet has no cluster".to_owned(),
+        false => format!("no cluster has {}", arguments.selector.join(",")),
+    };
+    Err(CliError::new(Code::NothingMatches, words).with_remedy(remedy))
+}
+
+impl Question<'_> {
+    /// None of a cluster that has no point yet.
+    async fn ask(&self, cluster: &v1::Cluster, context: &Context) -> Result<Option<Answer>> {
+        if cluster.head_sequence == 0 {
+            return Ok(None);
+        }
+        let past = self.fleet.past(&cluster.name, Some(self.since), self.keys, context).await?;
+        let answer = self.read(&past).await;
+        past.opened.store().end().await;
+        let mut answer = answer?;
+        answer.removed = self.fleet.take_removed(&cluster.name, &mut answer.unread).await?;
+        Ok(Some(answer))
+    }
+
+    async fn read(&self, past: &Past) -> Result<Answer> {
+        let is_later = |info: &&agent::point_store::PointInfo| {
+            self.until.is_some_and(|until| info.committed_ms > until)
+        };
+        // The first one after the end closes a gap, if there is one.
+        let points =
+            &past.points[past.points.iter().take_while(is_later).count().saturating_sub(1)..];
+        let reader = past.reader(self.keys);
+        let what = (&self.wanted, Some(self.since));
+        let (mut timeline, mut unread) =
+            history::timeline(&reader, points, what, &NoProgress).await?;
+        let has_any = !timeline.steps.is_empty()
+            || past.opened.manifest().items.iter().any(|item| (self.wanted)(item));
+        timeline.keep_within(self.since, self.until);
+        let comparisons = timeline.steps.iter().map(|step| {
+            let infos = [step.newer + 1, step.newer].map(|place| &timeline.points[place].info);
+            let side =
+                |at: usize| Side { reader: &reader, info: infos[at], beside: &step.beside[at] };
+            Comparison { sides: [side(0), side(1)], pairs: &step.pairs }
+        });
+        let detail = Detail { is_full: self.is_full, has_homes: true };
+        let told = history::tell(&comparisons.collect::<Vec<_>>(), detail).await?;
+        unread.extend(told.iter().flatten().filter_map(|told| told.unread.clone()));
+        unread.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
+        unread.dedup_by_key(|(sequence, _)| *sequence);
+        let is_origin_proven = past.opened.origin() == Origin::Proven;
+        let (newest, removed) = (past.points[0].committed_ms, Vec::new());
+        Ok(Answer { timeline, told, newest, unread, removed, is_origin_proven, has_any })
+    }
+}
+
+/// An error unless all of every cluster was read: that of the clusters where all failed alike.
+fn verdict(answers: &[(&str, Result<Option<Answer>>)]) -> Result<()> {
+    let is_whole = |answer: &Option<Answer>| answer.as_ref().is_none_or(|of| of.unread.is_empty());
+    let lacking = answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(is_whole));
+    let names: Vec<&str> = lacking.map(|(name, _)| *name).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let code_of = |answer: &Result<_>| answer.as_ref().err().map(CliError::code);
+    let code = code_of(&answers[0].1)
+        .filter(|code| answers.iter().all(|of| code_of(&of.1) == Some(*code)));
+    let more = if names.len() > NAMED_MAX { ", ..." } else { "" };
+    let words = format!(
+        "changes may be missing: {} of {} could not be read, or not in full: {}{more}",
+        names.len(),
+        count(answers.len() as u64, "cluster"),
+        names[..names.len().min(NAMED_MAX)].join(", ")
+    );
+    let remedy = match answers.iter().any(|of| code_of(&of.1) == Some(Code::WrongKey)) {
+        true => "give --kek once for each cluster, or the recovery key, which opens all",
+        false => "the answer says why of each",
+    };
+    Err(CliError::new(code.unwrap_or(Code::Partial), words).with_remedy(remedy))
+}

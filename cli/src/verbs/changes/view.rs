@@ -1,0 +1,366 @@
+//! What `strongroom changes` prints: groups of changes, and what is not known of each cluster. Pure.
+
+use agent::history::{self, Burst, Change, Event, Home, Likeness, Told};
+use agent::inspect::word_of;
+use agent::shown::plain;
+use bundle::ProofState;
+use jiff::tz::TimeZone;
+use proto_types::LogTime;
+use serde::Serialize;
+
+use super::{Answer, ChangesArgs};
+use crate::error::Result;
+use crate::output::count;
+use crate::verbs::past::{LineArgs, beneath, path_of};
+use crate::when;
+
+/// Changes and clusters of one group on a screen, and names in a sentence, unless all are asked for.
+const LISTED_MAX: usize = 20;
+
+#[derive(Serialize)]
+pub(super) struct ChangesView {
+    since: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    until: Option<String>,
+    /// Newest first.
+    groups: Vec<GroupView>,
+    /// Changes that are nobody's doing, and not in any group.
+    left_out: usize,
+    /// All that were asked for.
+    clusters: Vec<ClusterView>,
+}
+
+#[derive(Serialize)]
+struct GroupView {
+    source: String,
+    #[serde(flatten)]
+    home: Home,
+    /// Newest first.
+    clusters: Vec<BurstView>,
+    /// As the first of the clusters has them, newest first.
+    changes: Vec<ChangeView>,
+}
+
+#[derive(Serialize)]
+struct BurstView {
+    cluster: String,
+    /// The last point without any of the changes.
+    old_point: String,
+    /// The first with all of them.
+    new_point: String,
+    /// When the first and the last of them were in a point that is still there.
+    first_at: String,
+    last_at: String,
+    /// Where points are gone: the first was saved after this, and by `first_at`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<String>,
+    #[serde(skip)]
+    said: String,
+}
+
+#[derive(Serialize)]
+struct ChangeView {
+    path: String,
+    kind: &'static str,
+    change: Change,
+    point: String,
+    at: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after: Option<String>,
+    #[serde(skip)]
+    said: String,
+    #[serde(flatten)]
+    told: Told,
+}
+
+#[derive(Default, Serialize)]
+struct ClusterView {
+    cluster: String,
+    /// When its newest point was committed: nothing later is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    newest_at: Option<String>,
+    /// `proven` or `unproven`, where it was opened.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<&'static str>,
+    /// What is not known of it.
+    notes: Vec<String>,
+    /// Points that are there and could not be read.
+    unread: Vec<UnreadView>,
+    /// Why nothing of it is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<ErrorView>,
+    #[serde(skip)]
+    is_quiet: bool,
+}
+
+#[derive(Serialize)]
+struct UnreadView {
+    point: String,
+    reason: String,
+}
+
+#[derive(Serialize)]
+struct ErrorView {
+    code: &'static str,
+    message: String,
+}
+
+impl ChangesView {
+    pub(super) fn of(
+        answers: &[(&str, Result<Option<Answer>>)],
+        (since, until): (LogTime, Option<LogTime>),
+        arguments: &ChangesArgs,
+        zone: &TimeZone,
+    ) -> Self {
+        let mut all = Vec::new();
+        for (cluster, answer) in answers {
+            all.extend(answer.iter().flatten().flat_map(|answer| events(cluster, answer)));
+        }
+        let found = all.len();
+        all.retain(|event| arguments.all || event.told.is_act());
+        let left_out = found - all.len();
+        let group = |bursts: Vec<Burst<'_>>| GroupView::of(&bursts, arguments.lines.brief, zone);
+        let cluster =
+            |(name, answer): &(&str, _)| ClusterView::of(name, answer, (since, until), zone);
+        Self {
+            since: when::rfc3339(since),
+            until: until.map(when::rfc3339),
+            groups: history::groups(all).into_iter().map(group).collect(),
+            left_out,
+            clusters: answers.iter().map(cluster).collect(),
+        }
+    }
+
+    pub(super) fn describe(&self, lines: &LineArgs) -> String {
+        let most = if lines.full { usize::MAX } else { LISTED_MAX };
+        let mut text: String =
+            self.groups.iter().map(|group| group.describe(most) + "\n").collect();
+        let changes: usize =
+            self.groups.iter().map(|of| of.changes.len() * of.clusters.len()).sum();
+        let read = self.clusters.iter().filter(|cluster| cluster.error.is_none()).count();
+        let of = if read < self.clusters.len() { format!("{read} of ") } else { String::new() };
+        text.push_str(&format!(
+            "{} in {}; {of}{} read\n",
+            count(changes as u64, "change"),
+            count(self.groups.len() as u64, "group"),
+            count(self.clusters.len() as u64, "cluster"),
+        ));
+        if self.left_out > 0 {
+            let number = self.left_out;
+            text.push_str(&format!(
+                "{number} more of times, counters or snapshots: --all shows them\n"
+            ));
+        }
+        let mut name = |what: &str, is_so: fn(&ClusterView) -> bool| {
+            let names = self.clusters.iter().filter(|of| is_so(of)).map(|of| of.cluster.as_str());
+            let names: Vec<&str> = names.collect();
+            let more = names.len().saturating_sub(most);
+            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+            let named = names[..names.len().min(most)].join(", ");
+            text.extend((!names.is_empty()).then(|| format!("{what}: {}{more}\n", plain(&named))));
+        };
+        name("no point since then, so nothing changed or nothing was saved", |of| of.is_quiet);
+        name("origin unproven, for no signing key is pinned here", |of| {
+            of.origin == Some("unproven")
+        });
+        for ClusterView { cluster, notes, unread, error, .. } in &self.clusters {
+            let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {
+                let more = (run.len() > 1).then(|| format!(" and {} before it", run.len() - 1));
+                format!("NOT READ: {}{}: {}", run[0].point, more.unwrap_or_default(), run[0].reason)
+            });
+            let error = error.iter().map(|of| format!("NOT READ: {}: {}", of.code, of.message));
+            for line in notes.iter().cloned().chain(unread).chain(error) {
+                text.push_str(&(plain(&format!("{cluster}: {line}")) + "\n"));
+            }
+        }
+        text
+    }
+}
+
+fn events<'e>(cluster: &'e str, answer: &'e Answer) -> impl Iterator<Item = Event<'e>> {
+    let timeline = &answer.timeline;
+    timeline.steps.iter().zip(&answer.told).flat_map(move |(step, told)| {
+        let points = [step.newer + 1, step.newer].map(|place| timeline.points[place].info.sequence);
+        let (after, at) = timeline.time_of(step.newer);
+        step.pairs.iter().zip(told).filter_map(move |(pair, told)| {
+            let is_as_before =
+                pair.before.as_ref().is_some_and(|old| old.same_metadata(&pair.item));
+            let change = match (pair.change, told.likeness) {
+                (Change::Sealed, Likeness::Same) if is_as_before => return None,
+                (Change::Sealed, Likeness::Same) => Change::Attributes,
+                (Change::Sealed, Likeness::Differs | Likeness::Restless) => Change::Changed,
+                (change, _) => change,
+            };
+            Some(Event { cluster, points, at, after, change, pair, told })
+        })
+    })
+}
+
+/// A moment, or the two between which it lies.
+fn said(after: Option<LogTime>, at: LogTime, zone: &TimeZone) -> String {
+    match after {
+        Some(after) => {
+            format!("between {} and {}", when::local(after, zone), when::local(at, zone))
+        }
+        None => when::local(at, zone),
+    }
+}
+
+impl GroupView {
+    fn of(bursts: &[Burst<'_>], is_brief: bool, zone: &TimeZone) -> Self {
+        let burst = |events: &Burst<'_>| {
+            let (newest, oldest) = (&events[0], &events[events.len() - 1]);
+            let (cluster, [first, last]) =
+                (newest.cluster, [oldest, newest].map(|of| when::local(of.at, zone)));
+            BurstView {
+                cluster: cluster.to_owned(),
+                old_point: format!("{cluster}@{}", oldest.points[0]),
+                new_point: format!("{cluster}@{}", newest.points[1]),
+                first_at: when::rfc3339(oldest.at),
+                last_at: when::rfc3339(newest.at),
+                after: oldest.after.map(when::rfc3339),
+                said: match oldest.after.or(newest.after) {
+                    Some(after) => said(Some(after.min(oldest.at)), newest.at, zone),
+                    None if first == last => last,
+                    None => format!("{first} to {last}"),
+                },
+            }
+        };
+        let change = |event: &Event<'_>| ChangeView {
+            path: path_of(&event.pair.item),
+            kind: word_of(event.pair.item.kind),
+            change: event.change,
+            point: format!("{}@{}", event.cluster, event.points[1]),
+            at: when::rfc3339(event.at),
+            after: event.after.map(when::rfc3339),
+            said: said(event.after, event.at, zone),
+            told: if is_brief { Told::default() } else { event.told.clone() },
+        };
+        let newest = &bursts[0][0];
+        Self {
+            source: newest.pair.item.key.source.clone(),
+            home: newest.told.home.clone(),
+            clusters: bursts.iter().map(burst).collect(),
+            changes: bursts[0].iter().map(change).collect(),
+        }
+    }
+
+    fn describe(&self, most: usize) -> String {
+        let names = [Some(&self.source), self.home.within.as_ref(), self.home.app.as_ref()];
+        let names: Vec<&str> = names.into_iter().flatten().map(String::as_str).collect();
+        let (name, newest) = (plain(&names.join(" / ")), &self.clusters[0]);
+        let points = |of: &BurstView| plain(&format!("{} -> {}", of.old_point, of.new_point));
+        let mut text = match self.clusters.len() {
+            1 => format!("{}  {name}  {}\n", newest.said, points(newest)),
+            number => {
+                let each = self.clusters.iter().take(most);
+                let each: String =
+                    each.map(|of| format!("  {}  {}\n", of.said, points(of))).collect();
+                let more = (number > most)
+                    .then(|| format!("  ({} more; --full shows all)\n", number - most));
+                format!(
+                    "{}  {name}  in {number} clusters\n{each}{}",
+                    newest.said,
+                    more.unwrap_or_default()
+                )
+            }
+        };
+        let has_several = self.changes.iter().any(|of| of.point != self.changes[0].point);
+        for ChangeView { path, change, said, told, .. } in self.changes.iter().take(most) {
+            let sign = match change {
+                Change::Added => '+',
+                Change::Deleted => '-',
+                Change::Changed | Change::Attributes => '~',
+                Change::Sealed => '?',
+            };
+            let at = if has_several { format!("  ({said})") } else { String::new() };
+            text.push_str(&format!("  {sign} {}{at}\n{}", plain(path), beneath(told, 6)));
+        }
+        if let Some(rest) = self.changes.get(most..).filter(|rest| !rest.is_empty()) {
+            let number = |change| rest.iter().filter(|of| of.change == change).count();
+            let [added, deleted] = [Change::Added, Change::Deleted].map(number);
+            let changed = rest.len() - added - deleted;
+            let rest = format!("{added} added, {deleted} deleted, {changed} changed");
+            text.push_str(&format!("  (more: {rest}; --full shows all)\n"));
+        }
+        text
+    }
+}
+
+impl ClusterView {
+    fn of(
+        cluster: &str,
+        answer: &Result<Option<Answer>>,
+        (since, until): (LogTime, Option<LogTime>),
+        zone: &TimeZone,
+    ) -> Self {
+        let bare = Self { cluster: cluster.to_owned(), ..Self::default() };
+        let answer = match answer {
+            Ok(Some(answer)) => answer,
+            Ok(None) => return Self { notes: vec!["it has no point yet".to_owned()], ..bare },
+            Err(error) => {
+                let (code, message) = (error.code().as_str(), error.message().to_owned());
+                return Self { error: Some(ErrorView { code, message }), ..bare };
+            }
+        };
+        let unread = answer.unread.iter().map(|(sequence, reason)| UnreadView {
+            point: format!("{cluster}@{sequence}"),
+            reason: reason.clone(),
+        });
+        Self {
+            newest_at: Some(when::rfc3339(answer.newest)),
+            origin: Some(if answer.is_origin_proven { "proven" } else { "unproven" }),
+            notes: notes(cluster, answer, (since, until), zone),
+            unread: unread.collect(),
+            is_quiet: answer.newest < since,
+            ..bare
+        }
+    }
+}
+
+/// What a cluster's changes do not tell.
+fn notes(
+    cluster: &str,
+    Answer { timeline, removed, .. }: &Answer,
+    (since, until): (LogTime, Option<LogTime>),
+    zone: &TimeZone,
+) -> Vec<String> {
+    let points = &timeline.points;
+    let name = |place: usize| {
+        let info = &points[place].info;
+        format!("{cluster}@{} of {}", info.sequence, when::local(info.committed_ms, zone))
+    };
+    let mut notes: Vec<String> = removed
+        .iter()
+        .map(|gone| format!("{cluster}@{gone} was removed while it was read"))
+        .collect();
+    let Some(oldest) = points.len().checked_sub(1) else { return notes };
+    let gaps =
+        (0..oldest).filter(|at| timeline.follows_gap(*at) && timeline.is_within(*at, since, until));
+    notes.extend(Some(gaps.count()).filter(|gaps| *gaps > 0).map(|gaps| {
+        let places = count(gaps as u64, "place");
+        format!("points are missing in {places}: what changed and changed back there is not known")
+    }));
+    if points[oldest].info.committed_ms >= since {
+        notes.push(match timeline.follows_gap(oldest) {
+            true => format!(
+                "points before {} are missing: what changed up to it is not known",
+                name(oldest)
+            ),
+            false => format!("its first point is {}: what that holds is no change", name(oldest)),
+        });
+    }
+    let is_asked = |at: &usize| until.is_none_or(|until| points[*at].info.committed_ms <= until);
+    let newest = (0..=oldest).find(is_asked).unwrap_or(oldest);
+    notes.extend(points[newest].proofs.iter().filter_map(|proof| {
+        let (ProofState::Failed(why) | ProofState::Unproved(why)) = &proof.state else {
+            return None;
+        };
+        Some(format!(
+            "changes of {} may be missing, it is not proved in {}: {why}",
+            proof.source,
+            name(newest)
+        ))
+    }));
+    notes
+}

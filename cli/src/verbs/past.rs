@@ -1,0 +1,222 @@
+//! What `backup history`, `backup diff` and `changes` share: the points of a cluster, listed and opened through the
+//! newest that a key opens; the options that choose items; and the lines of a change on a screen.
+
+use std::sync::Arc;
+
+use agent::OpenedPoint;
+use agent::heads::KnownHeads;
+use agent::history::{self, Named, Reader, Told, Unread, Wanted};
+use agent::point_store::{PointInfo, PointSelector};
+use agent::shown::plain;
+use bundle::Item;
+use clap::Args;
+use proto::fleet_client::FleetClient;
+use proto::v1;
+use proto::v1::catalog_client::CatalogClient;
+use proto_types::{Code, LogTime, Sequence};
+
+use super::opening::{PointKey, to_look_at};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::operator::{self, Operator};
+use crate::output::count;
+
+/// Points on a page, where only the newest are wanted.
+const PAGE: u64 = 200;
+
+/// Which items.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct ItemArgs {
+    /// Only objects of this namespace; may stand several times
+    #[arg(long, short, value_name = "NAME")]
+    pub namespace: Vec<String>,
+    /// Only what is of this source in the agent's config, where it has several
+    #[arg(long, value_name = "NAME")]
+    pub source: Option<String>,
+}
+
+impl ItemArgs {
+    /// Those that are called so.
+    pub(crate) fn called(&self, text: &str) -> Wanted {
+        let named = Named::new(text, self.source.as_deref(), &self.namespace);
+        Arc::new(move |item: &Item| named.is(item))
+    }
+
+    /// Whatever they are called.
+    pub(crate) fn all(&self) -> Wanted {
+        if !self.namespace.is_empty() {
+            return self.called("*");
+        }
+        let source = self.source.clone();
+        Arc::new(move |item: &Item| source.as_ref().is_none_or(|name| *name == item.key.source))
+    }
+
+    /// The refusal of options that choose nothing in `place`; none where none was given.
+    pub(crate) fn unmet(&self, place: &str) -> Option<CliError> {
+        let source = self.source.iter().map(|source| format!("--source {source}"));
+        let options: Vec<_> =
+            self.namespace.iter().map(|of| format!("-n {of}")).chain(source).collect();
+        let words = format!("nothing in {place} is chosen by {}", options.join(" "));
+        let error = CliError::new(Code::NothingMatches, words);
+        (!options.is_empty()).then(|| error.with_remedy("`backup show` lists what a point holds"))
+    }
+}
+
+/// How much of each change.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub struct LineArgs {
+    /// Only say what changed, without lines
+    #[arg(long, conflicts_with = "full")]
+    pub brief: bool,
+    /// All lines, however many and long they are; secret values stay hidden
+    #[arg(long)]
+    pub full: bool,
+}
+
+/// The lines of a change, to stand beneath its name.
+pub(crate) fn beneath(told: &Told, indent: usize) -> String {
+    let more = format!("({} more; --full shows all)", count(told.more_lines as u64, "line"));
+    let more = (told.more_lines > 0).then_some(more);
+    let note = told.note.as_ref().map(|note| format!("({note})"));
+    let lines = told.lines.iter().chain(&more).chain(&note);
+    lines.map(|line| format!("{:indent$}{}\n", "", plain(line))).collect()
+}
+
+/// An operator's way to the fleet, for any number of clusters.
+pub(crate) struct Fleet {
+    operator: Operator,
+    pub(crate) client: Arc<FleetClient>,
+}
+
+impl Fleet {
+    pub(crate) fn connect(context: &Context) -> Result<Self> {
+        let (operator, client) = operator::connect(context)?;
+        Ok(Self { operator, client })
+    }
+
+    pub(crate) async fn clusters(&self) -> Result<Vec<v1::Cluster>> {
+        let listing = self.client.call("listing the clusters", |channel| async move {
+            let request = v1::ListClustersRequest { stale: false };
+            v1::fleet_client::FleetClient::new(channel).list_clusters(request).await
+        });
+        Ok(listing.await?.clusters)
+    }
+
+    /// The points of a cluster, newest first; with `since` back to the first that is older.
+    pub(crate) async fn points(
+        &self,
+        cluster: &str,
+        since: Option<LogTime>,
+    ) -> Result<Vec<PointInfo>> {
+        let (cluster_name, page_size) = (cluster.to_owned(), since.map_or(0, |_| PAGE));
+        let mut request = v1::ListPointsRequest { cluster_name, page_size, ..Default::default() };
+        let mut points = Vec::new();
+        loop {
+            let listing = self.client.call("listing the recovery points", |channel| {
+                let request = request.clone();
+                async move { CatalogClient::new(channel).list_points(request).await }
+            });
+            let page = listing.await?;
+            for point in page.points {
+                let info = PointInfo::from_wire(self.client.fleet(), point)?;
+                let is_older = since.is_some_and(|since| info.committed_ms < since);
+                points.push(info);
+                if is_older {
+                    return Ok(points);
+                }
+            }
+            if page.next_page_token.is_empty() {
+                return Ok(points);
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
+    /// What this machine remembers of clusters.
+    pub(crate) fn heads(&self) -> Result<KnownHeads> {
+        Ok(KnownHeads::load(&self.operator.pins)?)
+    }
+
+    /// Opens a point with whichever key is its cluster's. Whoever gets it gives it back.
+    pub(crate) async fn open(
+        &self,
+        (cluster, selector): (&str, PointSelector),
+        keys: &[PointKey],
+        context: &Context,
+    ) -> Result<OpenedPoint> {
+        let found = to_look_at(context, self.client.clone(), self.heads()?, cluster, selector);
+        found.await?.open_with_any(keys, context).await
+    }
+
+    /// Lists the points of a cluster, and opens one through which the others are read.
+    pub(crate) async fn past(
+        &self,
+        cluster: &str,
+        since: Option<LogTime>,
+        keys: &[PointKey],
+        context: &Context,
+    ) -> Result<Past> {
+        let mut points = self.points(cluster, since).await?;
+        // A cluster whose keys were lost has points of several lineages, and the key may be of an older one.
+        let older = points.windows(2).filter(|two| two[0].lineage != two[1].lineage);
+        let older = older.map(|two| PointSelector::Sequence(two[1].sequence));
+        let selectors: Vec<_> =
+            points.first().map(|_| PointSelector::Newest).into_iter().chain(older).collect();
+        let (heads, mut refused) = (self.heads()?, None);
+        for selector in selectors {
+            match self.open((cluster, selector), keys, context).await {
+                Ok(opened) => {
+                    // Only of this one it is checked that no newer one was seen before (invariant K3).
+                    if opened.info().sequence > points[0].sequence {
+                        points.insert(0, opened.info().clone());
+                    }
+                    return Ok(Past { opened, heads, points });
+                }
+                Err(error) if error.code() == Code::WrongKey => refused = refused.or(Some(error)),
+                // It was removed since it was listed.
+                Err(error) if error.code() == Code::PointNotFound && refused.is_some() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(refused.unwrap_or_else(|| {
+            CliError::new(Code::PointNotFound, format!("cluster {cluster} has no recovery point"))
+        }))
+    }
+
+    /// Takes out of `unread` the points that the fleet has removed since it listed them.
+    pub(crate) async fn take_removed(
+        &self,
+        cluster: &str,
+        unread: &mut Unread,
+    ) -> Result<Vec<Sequence>> {
+        match unread.is_empty() {
+            true => Ok(Vec::new()),
+            false => Ok(history::take_removed(unread, &self.points(cluster, None).await?)),
+        }
+    }
+}
+
+/// The points of one cluster.
+pub(crate) struct Past {
+    /// Whoever has it gives it back.
+    pub(crate) opened: OpenedPoint,
+    heads: KnownHeads,
+    /// Newest first.
+    pub(crate) points: Vec<PointInfo>,
+}
+
+impl Past {
+    pub(crate) fn reader<'a>(&'a self, keys: &'a [PointKey]) -> Reader<'a> {
+        Reader::with(&self.opened, keys.iter().map(PointKey::opener).collect(), &self.heads)
+    }
+}
+
+/// The path of an item for people.
+pub(crate) fn path_of(item: &Item) -> String {
+    match item.key.path.as_slice() {
+        b"" => ".".to_owned(),
+        path => String::from_utf8_lossy(path).into_owned(),
+    }
+}

@@ -1,0 +1,277 @@
+//! What changed, and when, in files: the lines of `backup history` and `backup diff`, and `changes` over clusters.
+
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::time::Instant;
+
+use proto_types::Code;
+use serde_json::{Value, json};
+use tests::cli::Done;
+use tests::{Agent, Cli, Fleet, Shared};
+
+use crate::vault::{open, text};
+
+async fn with_keys(agents: &[&Agent], mut command: Command) -> Done {
+    command.args(agents.iter().flat_map(|agent| ["--kek".into(), agent.kek()]));
+    let done = Cli::finish(command).await;
+    println!("{}{}", done.stdout, done.stderr);
+    done
+}
+
+/// What a verb prints for people, with these agents' keys.
+pub(crate) async fn for_people(agents: &[&Agent], arguments: &[&str]) -> Done {
+    with_keys(agents, agents[0].cli.command_for_people(arguments)).await
+}
+
+/// The same for programs.
+pub(crate) async fn for_programs(agents: &[&Agent], arguments: &[&str]) -> Value {
+    with_keys(agents, agents[0].cli.command(arguments)).await.success().json()
+}
+
+/// The entry of a list that has this text at a place.
+pub(crate) fn entry<'v>(list: &'v Value, pointer: &str, text: &str) -> &'v Value {
+    let mut all = list.as_array().expect("a list").iter();
+    let found = all.find(|one| one.pointer(pointer).is_some_and(|found| found == text));
+    found.unwrap_or_else(|| panic!("no {text} in {list}"))
+}
+
+pub(crate) fn point(agent: &Agent, number: u64) -> String {
+    format!("{}@{number}", agent.cluster)
+}
+
+fn write(agent: &Agent, path: &str, content: impl AsRef<[u8]>) {
+    let path = agent.source.join(path);
+    std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
+    std::fs::write(path, content).expect("written");
+}
+
+/// A cluster with a directory, in which `*.key` are keys.
+async fn cluster(fleet: &Fleet, name: &str) -> Agent {
+    Agent::enrol(fleet, name, &fleet.scratch(&format!("{name}/source")), &["*.key"]).await
+}
+
+#[tokio::test]
+async fn changes_of_files_are_lines_and_those_of_keys_are_hidden() {
+    let fleet = Shared::fleet().await;
+    let agent = cluster(&fleet, fleet.cluster()).await;
+    let mut points = Vec::new();
+    for (dish, fill) in [("soup", 1), ("stew", 2), ("pie\u{1b}[2J", 2)] {
+        write(&agent, "menu", format!("today\n{dish}\n"));
+        write(&agent, "safe.key", format!("hunter-{dish}\n"));
+        write(&agent, "photo", [0, fill]);
+        write(&agent, "huge", vec![b'a' + fill; 3 << 20]);
+        write(&agent, "long", format!("{fill}\n").repeat(100));
+        points.push(point(&agent, agent.backup().await));
+    }
+    std::fs::set_permissions(agent.source.join("menu"), PermissionsExt::from_mode(0o600))
+        .expect("set");
+    let private = agent.backup().await;
+
+    let history = ["backup", "history", "menu", "--cluster", &agent.cluster];
+    let states = &for_programs(&[&agent], &history).await["items"][0]["states"];
+    assert!(states[0]["lines"][0].as_str().is_some_and(|line| line.ends_with("-> 0600")));
+    assert_eq!(states[2]["lines"], json!(["@@ line 1", "  today", "- soup", "+ stew"]));
+    assert_eq!(
+        (&states[2]["or_earlier"], &states[3]["or_earlier"]),
+        (&json!(false), &json!(false))
+    );
+    let said = for_people(&[&agent], &history).await.success().stdout;
+    assert!(said.contains("\n    - soup\n    + stew\n") && !said.contains('\u{1b}'));
+    let brief = for_people(&[&agent], &[&history[..], &["--brief"]].concat()).await.success();
+    assert!(!brief.stdout.contains("soup"));
+    // Each has a key bundle of its own.
+    let keys =
+        for_people(&[&agent], &["backup", "history", "safe.key", "--cluster", &agent.cluster])
+            .await;
+    assert_eq!(keys.stdout.matches("secret content differs (hidden)").count(), 2);
+
+    let diff = ["backup", "diff", &points[0], &points[1]];
+    let changed = &for_programs(&[&agent], &diff).await["changed"];
+    assert_eq!(entry(changed, "/new/path", "menu")["lines"][3], "+ stew");
+    assert_eq!(entry(changed, "/new/path", "long")["more_lines"], 161);
+    for (path, note) in [("safe.key", "hidden"), ("photo", "binary"), ("huge", "too large")] {
+        let change = entry(changed, "/new/path", path);
+        assert!(change["note"].as_str().is_some_and(|said| said.contains(note)), "{change}");
+        assert_eq!((&change["lines"], &change["content"]), (&json!([]), &json!(true)));
+    }
+    let full = for_people(&[&agent], &[&diff[..], &["--full"]].concat()).await.success().stdout;
+    assert!(full.matches("    + 2\n").count() == 100 && !(full + &keys.stdout).contains("hunter"));
+    let nowhere = open(&agent, &[&diff[..], &["-n", "shop"]].concat()).await;
+    nowhere.assert_refused("no such namespace", Code::NothingMatches, &["-n shop"]);
+
+    // Of exported files some points are missing, as of a fleet that has removed them.
+    let mut from = vec!["backup".to_owned(), "history".into(), "menu".into()];
+    for name in [&points[1], &point(&agent, private)] {
+        let file = fleet.scratch("files").join(name);
+        let _ = agent.cli.json(&["backup", "export", "--point", name, "--out", text(&file)]).await;
+        from.extend(["--from".to_owned(), text(&file).to_owned()]);
+    }
+    let from: Vec<&str> = from.iter().map(String::as_str).collect();
+    let said = for_people(&[&agent], &from).await.success().stdout;
+    for part in ["\nbetween ", " or earlier ", "    - stew\n", "points are missing in 1 place"] {
+        assert!(said.contains(part), "{part}");
+    }
+}
+
+#[tokio::test]
+async fn changes_between_two_clusters_are_those_of_contents() {
+    let fleet = Shared::fleet().await;
+    let one = cluster(&fleet, fleet.cluster()).await;
+    let other = cluster(&fleet, &format!("{}-twin", fleet.cluster())).await;
+    for (agent, dish) in [(&one, "soup"), (&other, "stew")] {
+        write(agent, "menu", format!("{dish}\n"));
+        write(agent, dish, "only here");
+        write(agent, "other.key", format!("hunter-{dish}"));
+        write(agent, "same.key", "hunter");
+        write(agent, "same/large", vec![7; 3 << 20]);
+        write(agent, "huge", vec![7; 33 << 20]);
+    }
+    let (old, new) = (point(&one, one.backup().await), point(&other, other.backup().await));
+    let diff = ["backup", "diff", &old, &new];
+    let said = for_people(&[&other, &one], &diff).await.success().stdout;
+    let expected = "? file huge (may differ)\n    (not compared: under other keys, and large, 33.0 MiB both)\n\
+                    ~ file menu (content)\n    @@ line 1\n    - soup\n    + stew\n\
+                    ~ file other.key (content)\n    (secret content differs (hidden))\n\
+                    - file soup\n+ file stew\n1 added, 1 removed, 2 changed, 1 not compared\n";
+    assert_eq!(said, expected);
+    let recovery = fleet.recovery_files().with_file_name("recovery.key");
+    let by_recovery =
+        one.cli.json(&[&diff[..], &["--recovery-key", text(&recovery)]].concat()).await;
+    assert_eq!(by_recovery["changed"].as_array().map(Vec::len), Some(3));
+    open(&one, &diff).await.assert_refused("one key of two", Code::WrongKey, &[&new]);
+}
+
+#[tokio::test]
+async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
+    let fleet = Fleet::start().await;
+    let mut agents = Vec::new();
+    for (name, label) in [("dock", "env=prod"), ("quay", "env=prod"), ("lab", "env=test")] {
+        let (source, labels) = (fleet.scratch(name), [label, "sea=north"]);
+        let agent = Agent::enrol_labelled(&fleet, name, &source, &labels).await;
+        write(&agent, "web/app.conf", format!("{name}\n1\n2\n3\nport = 1\n"));
+        write(&agent, "till/prices", "1\n");
+        let _ = agent.backup().await;
+        agents.push(agent);
+    }
+    let [dock, quay, lab] = &agents[..] else { panic!("three") };
+    write(quay, "till/prices", "too early\n");
+    let _ = quay.backup().await;
+    let mut times = Vec::new();
+    for agent in [dock, lab, quay] {
+        write(agent, "web/app.conf", format!("{}\n1\n2\n3\nport = 2\n", agent.cluster));
+        let shown = agent.cli.json(&["backup", "show", &point(agent, agent.backup().await)]).await;
+        times.push(tests::agent::text(&shown, "committed"));
+    }
+    std::fs::remove_file(dock.source.join("till/prices")).expect("removed");
+    let _ = dock.backup().await;
+
+    let ask = ["changes", "--since", &times[0], "--selector", "env=prod,sea"];
+    let answer = for_programs(&[quay, dock], &ask).await;
+    let groups = answer["groups"].as_array().expect("groups");
+    let each = |list: &Value, key: &str| -> Value {
+        list.as_array().expect("a list").iter().map(|one| one[key].clone()).collect()
+    };
+    let told = |of: &Value| {
+        json!([of["within"], each(&of["clusters"], "old_point"), each(&of["changes"], "change")])
+    };
+    assert_eq!(
+        groups.iter().map(told).collect::<Value>(),
+        json!([["till", ["dock@2"], ["deleted"]], ["web", ["quay@2", "dock@1"], ["changed"]]])
+    );
+    assert_eq!(groups[1]["changes"][0]["lines"][4], "+ port = 2");
+    // The time of the directory in which something was deleted.
+    assert_eq!(
+        (each(&answer["clusters"], "cluster"), &answer["left_out"]),
+        (json!(["dock", "quay"]), &json!(1))
+    );
+    let all = for_programs(&[quay, dock], &[&ask[..], &["--all"]].concat()).await;
+    assert_eq!(each(&all["groups"][0]["changes"], "path"), json!(["till", "till/prices"]));
+    let early = for_programs(&[quay, dock], &[&ask[..], &["--until", &times[1]]].concat()).await;
+    assert_eq!(each(&early["groups"], "within"), json!(["web"]));
+    assert_eq!(each(&early["groups"][0]["clusters"], "new_point"), json!(["dock@2"]));
+
+    // Without the key of one, the others are told, and that one is named.
+    let part = for_people(&[dock, lab], &["changes", "--since", &times[0]]).await;
+    assert_eq!(part.exit, i32::from(Code::Partial.exit_code()));
+    for said in [
+        "web  in 2 clusters\n",
+        "      + port = 2\n",
+        "2 of 3 clusters read",
+        "quay: NOT READ: WRONG_KEY",
+    ] {
+        assert!(part.stdout.contains(said), "{said}");
+    }
+    let recovery = fleet.recovery_files().with_file_name("recovery.key");
+    let whole = dock.cli.json(&["changes", "--recovery-key", text(&recovery)]).await;
+    assert!(
+        whole["clusters"][0]["notes"][0].as_str().is_some_and(|note| note.contains("first point"))
+    );
+    assert_eq!(
+        each(&entry(&whole["groups"], "/within", "web")["clusters"], "cluster"),
+        json!(["quay", "lab", "dock"])
+    );
+    for (arguments, code, said) in [
+        (&["--cluster", "quay"][..], Code::WrongKey, "quay"),
+        (&["--cluster", "dock,mole"], Code::ClusterNotFound, "mole"),
+        (&["--selector", "env=prd"], Code::NothingMatches, "env=prd"),
+        (&["--selector", "env!=prod"], Code::InvalidArgument, "is no label"),
+        (&["--cluster", "dock", "--source", "vault"], Code::NothingMatches, "--source vault"),
+        (&["--since", "1h ago", "--until", "2h ago"], Code::InvalidArgument, "before --since"),
+    ] {
+        let (found, message) = open(dock, &[&["changes"], arguments].concat()).await.error();
+        assert!(
+            found == code.as_str() && message.contains(said),
+            "{arguments:?}: {found} {message}"
+        );
+    }
+}
+
+/// `STRONGROOM_CHANGES=FILES,POINTS` makes a measurement of it.
+#[tokio::test]
+async fn changes_of_many_points_are_each_found_once() {
+    let size = std::env::var("STRONGROOM_CHANGES").unwrap_or_else(|_| "100,40".to_owned());
+    let numbers: Vec<usize> = size.split(',').map(|of| of.parse().expect("a number")).collect();
+    let [files, points] = numbers[..] else { panic!("FILES,POINTS") };
+    let fleet = Shared::fleet().await;
+    let agent = cluster(&fleet, fleet.cluster()).await;
+    let name = |number: usize| format!("space-{:03}/object-{number:05}", number / 100);
+    let content = |number: usize, round: usize| {
+        format!("{}round: {round}\n", format!("field: {number}\n").repeat(80))
+    };
+    (0..files).for_each(|number| write(&agent, &name(number), content(number, 0)));
+    let mut last = agent.backup().await;
+    for round in 1..points {
+        // Each tenth change is of one file.
+        let number = if round % 10 == 0 { 0 } else { 1 + round * 37 % (files - 1) };
+        write(&agent, &name(number), content(number, round));
+        last = agent.backup().await;
+    }
+    let recent = agent.cli.json(&["backup", "show", &point(&agent, last - 19)]).await;
+    let timed = async |arguments: &[&str]| {
+        let (mut times, mut answer) = (Vec::new(), Value::Null);
+        for _ in 0..if files > 100 { 5 } else { 1 } {
+            let began = Instant::now();
+            let done = open(&agent, arguments).await;
+            times.push(began.elapsed());
+            answer = done.success().json();
+        }
+        times.sort();
+        println!("{arguments:?}: {times:.2?}");
+        answer
+    };
+    let number = |answer: Value| {
+        let groups = answer["groups"].as_array().expect("groups").iter();
+        let changes = groups.flat_map(|group| group["changes"].as_array().expect("changes"));
+        changes
+            .filter(|change| change["lines"].as_array().is_some_and(|all| all.len() == 5))
+            .count()
+    };
+    let changes = ["changes", "--cluster", &agent.cluster, "--since"];
+    assert_eq!(number(timed(&[&changes[..], &["1d ago"]].concat()).await), points - 1);
+    let since = tests::agent::text(&recent, "committed");
+    assert_eq!(number(timed(&[&changes[..], &[&since]].concat()).await), 20);
+    let history = timed(&["backup", "history", &name(0), "--cluster", &agent.cluster]).await;
+    assert_eq!(history["items"][0]["states"].as_array().map(Vec::len), Some(points.div_ceil(10)));
+    let diff = timed(&["backup", "diff", &point(&agent, 1), &point(&agent, last)]).await;
+    assert_eq!(diff["changed"][0]["lines"][3], "- round: 0");
+}
