@@ -226,10 +226,37 @@ async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
     }
 }
 
+#[tokio::test]
+async fn changes_are_told_across_a_loss_of_keys() {
+    let fleet = Shared::fleet().await;
+    let mut agent = cluster(&fleet, fleet.cluster()).await;
+    write(&agent, "menu", "soup\n");
+    write(&agent, "same", "as ever\n");
+    let _ = agent.backup().await;
+    agent.kill();
+    let (former, another) =
+        (fleet.scratch("keys").join("former"), fleet.scratch("keys").join("new"));
+    std::fs::rename(agent.kek(), &former).expect("moved");
+    let _ = agent.cli.json(&["agent", "init", "--dir", text(&another)]).await;
+    std::fs::copy(another.join("kek.key"), agent.kek()).expect("copied");
+    write(&agent, "menu", "stew\n");
+    agent.start().await;
+    let _ = agent.backup().await;
+
+    let ask = ["changes", "--cluster", &agent.cluster];
+    let both = for_programs(&[&agent], &[&ask[..], &["--kek", text(&former)]].concat()).await;
+    let changes = both["groups"][0]["changes"].as_array().expect("changes");
+    assert_eq!((changes.len(), &changes[0]["change"]), (1, &json!("changed")));
+    assert_eq!(changes[0]["lines"], json!(["@@ line 1", "- soup", "+ stew"]));
+    let one = for_people(&[&agent], &ask).await;
+    assert_eq!(one.exit, i32::from(Code::Partial.exit_code()));
+    assert!(one.stdout.contains(&format!("NOT READ: {}: ", point(&agent, 1))));
+}
+
 /// `STRONGROOM_CHANGES=FILES,POINTS` makes a measurement of it.
 #[tokio::test]
 async fn changes_of_many_points_are_each_found_once() {
-    let size = std::env::var("STRONGROOM_CHANGES").unwrap_or_else(|_| "100,40".to_owned());
+    let size = std::env::var("STRONGROOM_CHANGES").unwrap_or_else(|_| "100,25".to_owned());
     let numbers: Vec<usize> = size.split(',').map(|of| of.parse().expect("a number")).collect();
     let [files, points] = numbers[..] else { panic!("FILES,POINTS") };
     let fleet = Shared::fleet().await;

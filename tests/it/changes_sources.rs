@@ -129,6 +129,7 @@ async fn vault_changes_name_fields_and_a_deleted_secret_comes_back_by_its_comman
         json!(fields)
     );
     assert!(!changes["groups"].to_string().contains("vault.snap"));
+    assert_eq!(changes["clusters"][0]["late_sources"], json!(["vault"]));
     let said = all_said(&agent, [first, last]).await;
     assert!(!said.contains("hunter") && !said.contains(&vault.keys[0]));
 

@@ -4,8 +4,9 @@
 mod view;
 
 use agent::history::{self, Comparison, Detail, Side, Timeline, Told, Unread, Wanted};
+use agent::point_store::PointInfo;
 use agent::progress::NoProgress;
-use bundle::Origin;
+use bundle::{ItemKind, Origin};
 use clap::Args;
 use futures::{StreamExt, stream};
 use proto::v1;
@@ -81,6 +82,8 @@ struct Answer {
     is_origin_proven: bool,
     /// Whether it has or had any item that was asked for.
     has_any: bool,
+    /// Its sources that are servers with a state, which a point that is made for a change takes over unread.
+    servers: Vec<String>,
 }
 
 pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()> {
@@ -158,9 +161,8 @@ impl Question<'_> {
     }
 
     async fn read(&self, past: &Past) -> Result<Answer> {
-        let is_later = |info: &&agent::point_store::PointInfo| {
-            self.until.is_some_and(|until| info.committed_ms > until)
-        };
+        let is_later =
+            |info: &&PointInfo| self.until.is_some_and(|until| info.committed_ms > until);
         // The first one after the end closes a gap, if there is one.
         let points =
             &past.points[past.points.iter().take_while(is_later).count().saturating_sub(1)..];
@@ -182,9 +184,12 @@ impl Question<'_> {
         unread.extend(told.iter().flatten().filter_map(|told| told.unread.clone()));
         unread.sort_by_key(|(sequence, _)| std::cmp::Reverse(*sequence));
         unread.dedup_by_key(|(sequence, _)| *sequence);
+        let roots = past.opened.manifest().items.iter().filter(|item| item.key.path.is_empty());
+        let roots = roots.filter(|root| root.kind == ItemKind::Record && (self.wanted)(root));
+        let servers = roots.map(|root| root.key.source.clone()).collect();
         let is_origin_proven = past.opened.origin() == Origin::Proven;
         let (newest, removed) = (past.points[0].committed_ms, Vec::new());
-        Ok(Answer { timeline, told, newest, unread, removed, is_origin_proven, has_any })
+        Ok(Answer { timeline, told, newest, unread, removed, is_origin_proven, has_any, servers })
     }
 }
 

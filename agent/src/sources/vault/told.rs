@@ -75,8 +75,9 @@ fn of_secret(old: &Secret, new: &Secret) -> Told {
     let others =
         others.into_iter().filter(|(_, differs)| *differs).map(|(line, _)| line.to_owned());
     let lines: Vec<String> = fields.chain(others).collect();
-    match lines.is_empty() {
-        true => Told::noted(Likeness::Differs, "its newest version has the same values"),
+    // The record tells what became of its versions.
+    match lines.is_empty() && old.versions_text() == new.versions_text() {
+        true => Told::noted(Likeness::Differs, "only times or older versions differ"),
         false => Told::of(lines),
     }
 }

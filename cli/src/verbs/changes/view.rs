@@ -1,5 +1,7 @@
 //! What `strongroom changes` prints: groups of changes, and what is not known of each cluster. Pure.
 
+use std::collections::BTreeSet;
+
 use agent::history::{self, Burst, Change, Event, Home, Likeness, Told};
 use agent::inspect::word_of;
 use agent::shown::plain;
@@ -82,6 +84,8 @@ struct ClusterView {
     /// `proven` or `unproven`, where it was opened.
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<&'static str>,
+    /// Sources that only whole backups read, so that their changes come late.
+    late_sources: Vec<String>,
     /// What is not known of it.
     notes: Vec<String>,
     /// Points that are there and could not be read.
@@ -163,6 +167,12 @@ impl ChangesView {
         name("origin unproven, for no signing key is pinned here", |of| {
             of.origin == Some("unproven")
         });
+        let late = self.clusters.iter().flat_map(|of| &of.late_sources).map(String::as_str);
+        let late = Vec::from_iter(late.collect::<BTreeSet<_>>()).join(", ");
+        if !late.is_empty() {
+            let words = "read by whole backups alone, so a change shows with the next of those";
+            text.push_str(&format!("{words}: {}\n", plain(&late)));
+        }
         for ClusterView { cluster, notes, unread, error, .. } in &self.clusters {
             let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {
                 let more = (run.len() > 1).then(|| format!(" and {} before it", run.len() - 1));
@@ -310,6 +320,7 @@ impl ClusterView {
         Self {
             newest_at: Some(when::rfc3339(answer.newest)),
             origin: Some(if answer.is_origin_proven { "proven" } else { "unproven" }),
+            late_sources: answer.servers.clone(),
             notes: notes(cluster, answer, (since, until), zone),
             unread: unread.collect(),
             is_quiet: answer.newest < since,
