@@ -93,11 +93,11 @@ proto_types::finding_kinds! {
         "let others join, three coordinators at least: `strongroom node token NAME --address HOST:PORT`, and once each runs \
          `strongroom node promote NAME`; where so few are meant, findings.few_voters_after_seconds = 0 on all \
          coordinators";
-    /// A coordinator's disk will be full within days, if it goes on as in the last ones. All works until
-    /// then.
+    /// A coordinator's disk will have no bytes or no inodes left within four weeks, if it goes on as in
+    /// the last days. All works until then.
     DISK_FILLING = "disk-filling", Warning, ByItself,
-        "see what grows there (`df -h`, `df -i`); a larger disk or a bucket for the bundles helps: \
-         docs/operations/disk-full.md";
+        "see what grows there (`df -h`, `df -i`); a policy by which old points go (`strongroom policy diff default`), a \
+         larger disk or a bucket for the bundles helps: docs/operations/disk-full.md";
     /// The coordinators' certificate authority ends within a year. With it end all certificates of the
     /// fleet, and nobody is let in any more.
     AUTHORITY_EXPIRES = "authority-expires", Warning or Critical "after its end", ByItself,
@@ -127,7 +127,7 @@ proto_types::finding_kinds! {
         "ask every holder for `strongroom key attest SHARE --recovery-pub FILE`, with the recovery.pub that came with the \
          shares; if fewer than needed still have theirs, `strongroom key rotate` while you can";
     /// Somebody asked for something that one admin alone cannot do, as the deletion of a cluster with all
-    /// its points. It waits for another admin, and then for its time.
+    /// its points. So is a policy or a label by which clusters keep less. It waits for another admin, and then for its time.
     ACT_WAITS = "act-waits", Warning, ByItself,
         "`strongroom pending list` says what it is; if that is wanted, another admin says `strongroom pending approve \
          NUMBER`; if not, `strongroom pending cancel NUMBER`";

@@ -16,6 +16,10 @@ use crate::rows::{Cluster, PointRow};
 use crate::state::State;
 use crate::{clusters, removal, time};
 
+/// Each entry has all points of its cluster judged anew. While new ones keep coming, it waits until it
+/// removes one for so many that it judges.
+const JUDGED_PER_REMOVED: usize = 256;
+
 /// Numbers of points that follow each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
@@ -110,7 +114,12 @@ impl State {
         let below = self.points(&cluster.id).rev().find(is_old)?.sequence;
         let verdicts = self.verdicts(cluster, now);
         let going = verdicts.going().map(|point| point.sequence).take_while(|n| *n < below);
-        let mut runs = Run::join(going.take(REMOVED_POINTS_MAX));
+        let going: Vec<Sequence> = going.take(REMOVED_POINTS_MAX).collect();
+        let worth = (verdicts.points.len() / JUDGED_PER_REMOVED).min(REMOVED_POINTS_MAX);
+        if below != cluster.head.sequence && going.len() < worth {
+            return None;
+        }
+        let mut runs = Run::join(going.into_iter());
         runs.truncate(REMOVED_RUNS_MAX);
         (!runs.is_empty()).then_some(RemovePoints { cluster: cluster.id, runs })
     }

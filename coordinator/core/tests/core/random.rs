@@ -498,7 +498,7 @@ proptest! {
 #[test]
 fn random_actions_reach_commits_and_refusals() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let strategy = prop::collection::vec((action(), sender()), 60..80);
+    let strategy = prop::collection::vec((action(), sender()), 80..100);
     let (mut commits, mut refusals, mut deepest, mut gone) = (0, 0, 0, 0);
     for _ in 0..20 {
         let actions = strategy.new_tree(&mut runner).unwrap().current();

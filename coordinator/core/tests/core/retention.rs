@@ -221,6 +221,29 @@ fn retention_a_long_history_goes_in_entries_of_bounded_work() {
 }
 
 #[test]
+fn retention_of_a_busy_cluster_with_many_points_takes_few_entries() {
+    let mut world = World::with_first_point();
+    keep_by(&mut world, everywhere(&[(Rule::Within, 1024 * 4)]));
+    let (mut entries, mut removed) = (0, 0);
+    for _ in 0..1124 {
+        world.now_ms += 4000;
+        world.commit_unchanged(1);
+        let (state, now) = (&world.state, LogTime::from_millis(world.now_ms));
+        if let Some(due) = state.removal_due(state.cluster(&cluster(1)).unwrap(), now, 60_000) {
+            let Outcome::PointsRemoved { removed: some } = world.ok(Command::RemovePoints(due))
+            else {
+                panic!("another outcome")
+            };
+            (entries, removed) = (entries + 1, removed + some);
+        }
+    }
+    assert!(removed > 90 && entries < 30, "{removed} in {entries}");
+    // The rest goes when it is quiet.
+    prune(&mut world);
+    assert_eq!(numbers(&world).len(), 1025);
+}
+
+#[test]
 fn retention_points_stand_alone_from_their_level_and_not_before() {
     let mut world = World::with_first_point();
     world.commit_delta(1);
