@@ -266,7 +266,7 @@ impl Step<'_> {
         self.refusals_change_nothing();
         self.snapshot_round_trips();
         if let Outcome::Committed { cluster, sequence, .. } = self.applied.outcome
-            && self.before.point(&cluster, sequence).is_none()
+            && self.before.cluster(&cluster).is_some_and(|before| before.head.sequence < sequence)
         {
             self.new_points_are_durable_and_open(cluster, sequence);
         }
