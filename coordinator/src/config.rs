@@ -62,6 +62,8 @@ pub struct Config {
     pub findings: FindingsConfig,
     /// How it removes points while it leads.
     pub retention: RetentionConfig,
+    /// Whether its fleet only tries out the restore of one that runs, whose bucket and snapshots it leaves alone.
+    pub is_trial: bool,
     /// What holds it back to an older program.
     pub upgrade: UpgradeConfig,
     /// The sections that are the same on every coordinator, as they were written.
@@ -296,7 +298,15 @@ struct File {
     #[serde(default)]
     retention: RetentionConfig,
     #[serde(default)]
+    trial: TrialFile,
+    #[serde(default)]
     upgrade: UpgradeConfig,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields)]
+struct TrialFile {
+    beside_running_fleet: bool,
 }
 
 #[derive(Deserialize)]
@@ -419,8 +429,10 @@ impl Config {
         if let Some(bucket) = &bucket {
             bucket.check("bucket", &mut problems);
         }
-        let never_snapshots = file.snapshots.as_ref().is_some_and(SnapshotsFile::is_never);
-        let snapshots = file.snapshots.filter(|file| !file.is_never());
+        let is_trial = file.trial.beside_running_fleet;
+        let never_snapshots =
+            is_trial || file.snapshots.as_ref().is_some_and(SnapshotsFile::is_never);
+        let snapshots = file.snapshots.filter(|_| !never_snapshots);
         let snapshots = snapshots.and_then(|file| file.check(directory, &mut problems));
         if !problems.is_empty() {
             return Err(problems);
@@ -456,6 +468,7 @@ impl Config {
             bucket,
             snapshots,
             never_snapshots,
+            is_trial,
             certificates: file.certificates,
             findings: file.findings,
             retention: file.retention,

@@ -224,7 +224,7 @@ async fn serve(
         () = connections::watch(&raft, doors, &held) => Ok("watching connections ended"),
         () = keeper.scrub_by_itself(&env, config.scrub) => Ok("scrubbing ended"),
         () = keeper.scrub_bucket(config.scrub) => Ok("scrubbing ended"),
-        () = keep_home(&keeper) => Ok("moving bundles ended"),
+        () = keep_home(&keeper, config.is_trial) => Ok("moving bundles ended"),
         () = bucket_access::follow(&env, followed) => Ok("following credentials ended"),
         () = keep_erased(&keeper) => Ok("erasing keys ended"),
         () = crate::retention::prune(&env, &config, &raft) => Ok("retention ended"),

@@ -309,6 +309,8 @@ async fn founded_again_while_it_runs(fleet: &Founded) {
     assert!(!Path::new(&directory).exists());
     let trial = fleet.hosts[3].run(&[&again[..], &["--trial"]].concat()).await.success().json();
     assert_eq!(trial["operator"], "admin-2");
+    let config = coordinator::config::Config::load(&Path::new(&directory).join("coordinator.toml"));
+    assert!(config.expect("a config").is_trial);
     assert!(trial["node_id"].as_u64().is_some_and(|id| id > 3), "{trial}");
 }
 

@@ -182,14 +182,26 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     cli.json(&["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)]).await;
     assert_eq!(cli.json(&["policy", "show"]).await["in_force"]["file"], "first.yaml");
     assert_restores(&fleet, &agent, 2, &trees[1]).await;
-    assert_eq!(numbers(&cli, "harbour").await, [2, 13, 14]);
+    // Nothing goes before somebody has looked.
+    for _ in 0..2 {
+        until("the agent goes on", async || (agent.try_backup().await.exit == 0).then_some(()))
+            .await;
+    }
+    let shown = cli.json(&["policy", "show", "--cluster", "harbour", "--points"]).await;
+    assert_eq!(shown["cluster"]["points_going"], 0);
+    assert_eq!(
+        shown["cluster"]["verdicts"][2]["reasons"],
+        json!(["the finding `restored` stands"])
+    );
+    cli.json(&["finding", "clear", "--kind", "restored", "--subject", "1"]).await;
+    until_left(&cli, "harbour", &[2, 1_000_001, 1_000_002]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_b2_points_that_go_leave_the_bucket() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    let fleet = founded(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
+    let mut fleet = founded(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
     change(&agent, 1).await;
     cli.json(&["fleet", "bundles", "--to", "bucket"]).await;
@@ -206,4 +218,30 @@ async fn invariant_b2_points_that_go_leave_the_bucket() {
     assert_eq!(objects.len(), needed.len(), "{objects:?}");
     assert!(needed.iter().all(|id| objects.iter().any(|name| name.contains(&id.to_string()))));
     assert_restores(&fleet, &agent, 5, &last).await;
+
+    // A trial fetches all to its disks, as every restored fleet does, and leaves the bucket as it is.
+    let snapshot = fleet.scratch("files").join("state.snapshot");
+    cli.json(&["snapshot", "save", text(&snapshot)]).await;
+    fleet.stop_all().await;
+    for id in NODES {
+        std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
+        fleet.node(id).edit_config("[limits]", "[trial]\nbeside_running_fleet = true\n[limits]");
+    }
+    fleet.start_all();
+    fleet.ready().await;
+    let key = fleet.recovery_files();
+    cli.json(&["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)]).await;
+    let is_back = |status: &Value| status["home"] == "disks" && status["settled"] == true;
+    moved(&fleet, "all is on the disks", is_back).await;
+    let back = cli.run(&["fleet", "bundles", "--to", "bucket"]).await;
+    back.assert_refused("a trial", Code::Conflict, &["[trial]"]);
+    // Rounds in which any other fleet deletes them.
+    assert_restores(&fleet, &agent, 5, &last).await;
+    fleet.lead(Fleet::others(fleet.leader().await)[0]).await;
+    cli.json(&["node", "scrub"]).await;
+    let status = cli.json(&["fleet", "bundles", "status"]).await;
+    assert_eq!(
+        (&status["objects_to_delete"], crate::bucket::objects(&s3)),
+        (&json!(needed.len()), objects)
+    );
 }

@@ -188,7 +188,10 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
         let frozen = if view.frozen { "; time is frozen: nothing is done" } else { "" };
         let listed = if rows.is_empty() { "nothing waits\n".to_owned() } else { rows.render() };
         let more = view.acts.iter().filter(|act| keeps_less(&act.what)).map(|act| {
-            format!("`strongroom pending show {}` names the points that would go\n", act.act)
+            let is_alone = act.approved_by.is_none() && act.due.is_some();
+            let alone =
+                if is_alone { "; its admin is the only one, so it needs no approval" } else { "" };
+            format!("`strongroom pending show {}` names the points that would go{alone}\n", act.act)
         });
         let more: String = more.collect();
         format!("{listed}{more}an approved act waits {hours} h{floor}{frozen}\n")

@@ -128,6 +128,7 @@ struct CheckedView {
 
 async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
     let (message, file) = file::read(&arguments.file)?;
+    file::warn(&file, context);
     if file.tests() > 0 && !arguments.offline {
         let offline = "`--offline` checks the file without its tests, which need the fleet";
         let (_, client) = operator::connect(context).map_err(|error| error.and_remedy(offline))?;
@@ -155,7 +156,8 @@ async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
 }
 
 async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
-    let (file, _) = file::read(&arguments.file)?;
+    let (file, read) = file::read(&arguments.file)?;
+    file::warn(&read, context);
     let (_, client) = operator::connect(context)?;
     let view = judge(&client, Some(Change::File(file)), &arguments.detail, false).await?;
     context.screen.show(&view, |view| {
@@ -177,7 +179,8 @@ struct AppliedView {
 }
 
 async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
-    let (file, _) = file::read(&arguments.file)?;
+    let (file, read) = file::read(&arguments.file)?;
+    file::warn(&read, context);
     let (_, client) = operator::connect(context)?;
     let policies = SetView::from(checked(&client, &file).await?.policies.unwrap_or_default());
     let diff = judge(&client, Some(Change::File(file.clone())), &Detail::default(), false).await?;

@@ -177,7 +177,7 @@ pub(crate) fn begin(
     withdrawn: Option<LogIndex>,
 ) -> Result<LogIndex, Refusal> {
     match withdrawn {
-        Some(act) => end(state, context, act),
+        Some(act) => retention::withdraw(state, context, act),
         None => leases::within(Limit::ActsWaiting, state.acts.len() + 1, ACTS_WAITING_MAX)?,
     }
     let act = context.log.index;
@@ -220,7 +220,7 @@ pub(crate) fn decide(
     let name = admin(sender)?;
     let row = state.acts.get(&act).cloned().ok_or(Refusal::ActUnknown { act })?;
     if !command.approve {
-        end(state, context, act);
+        retention::withdraw(state, context, act);
         return Ok(Outcome::ActDecided { approved: false, due: LogTime::ZERO });
     }
     if row.approved_by.is_some() {

@@ -120,7 +120,7 @@ proto_types::finding_kinds! {
     /// The fleet was restored from a snapshot. What was committed after it was saved is not here.
     RESTORED = "restored", Warning, ByPerson,
         "make sure that no coordinator of the old fleet runs any more, let every cluster back up, look at `strongroom \
-         backup list`, then clear this finding: docs/operations/all-lost.md";
+         backup list`, then clear this finding; until then no point goes by a policy: docs/operations/all-lost.md";
     /// Too few holders have shown their share of the recovery key in the last 180 days. If the others are
     /// lost, nobody can open the backups of a cluster that is gone with its keys.
     RECOVERY_SHARES_NOT_ATTESTED = "recovery-shares-not-attested", Warning, ByItself,

@@ -8,6 +8,7 @@ use crate::audit::{Actor, Sender};
 use crate::limits::{HOLD_MS_MAX, HOLDS_PER_CLUSTER_MAX};
 use crate::outcome::Outcome;
 use crate::refusal::{Field, Limit, Refusal};
+use crate::retention::RETENTION_LEVEL;
 use crate::state::State;
 use crate::{clusters, leases};
 
@@ -27,10 +28,18 @@ pub struct HoldPoint {
 pub struct Hold {
     /// Log time at which it ends.
     pub until: LogTime,
-    /// Name of the operator who made it, or made it longer.
+    /// Name of the operator who made it, or made it longer; empty: the cluster's agent.
     pub by: String,
     /// Log time of that.
     pub since: LogTime,
+}
+
+impl Hold {
+    /// Whether it keeps its point from a policy, where its cluster was last heard of then. An agent renews
+    /// its hold while a loss lasts; that it has fallen silent is no sign that the loss is over.
+    pub(crate) fn outlasts(&self, last_heard: LogTime) -> bool {
+        self.by.is_empty() && self.until > last_heard
+    }
 }
 
 /// Holds a point, or holds it longer.
@@ -53,9 +62,11 @@ pub(crate) fn hold(
     if let Some(stands) = state.holds.get(&key).filter(|hold| hold.until >= until) {
         return Ok(Outcome::PointHeld { until: stands.until });
     }
+    let heard = state.newest_point(&cluster).map_or(now, |point| point.committed);
+    let still_keeps = |hold: &Hold| state.level >= RETENTION_LEVEL && hold.outlasts(heard);
     let over: Vec<_> = state
         .holds_of(&cluster)
-        .filter(|(_, hold)| hold.until <= now)
+        .filter(|(_, hold)| hold.until <= now && !still_keeps(hold))
         .map(|(sequence, _)| (cluster, sequence))
         .collect();
     for key in over {

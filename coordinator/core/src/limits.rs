@@ -142,3 +142,5 @@ pub const ZONE_CHANGES_MAX: usize = 400;
 pub const REMOVED_RUNS_MAX: usize = 128;
 /// Points that one entry removes: commits wait meanwhile.
 pub const REMOVED_POINTS_MAX: usize = 4096;
+/// Acts that were withdrawn and still keep points.
+pub const WITHDRAWN_MAX: usize = 64;

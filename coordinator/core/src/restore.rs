@@ -16,6 +16,7 @@ use crate::finding_kinds::{ACT_WAITS, RESTORED};
 use crate::leases::within;
 use crate::outcome::{Event, LeaseEnd, Outcome};
 use crate::refusal::{Field, Limit, Refusal, RestoreProblem};
+use crate::retention::Retention;
 use crate::rows::{BundleHome, Cluster, Home, NodeRow, NodeState, ObjectRow, Restore, Scope};
 use crate::state::State;
 use crate::topic::Topic;
@@ -266,7 +267,7 @@ fn adopt(
     // What waited then is asked for again, if it is still wanted; findings of it go with it.
     state.act_delay = snapshot.act_delay;
     state.holds = snapshot.holds;
-    state.retention = snapshot.retention;
+    state.retention = Retention { withdrawn: OrdMap::new(), ..snapshot.retention };
     state.erasures = snapshot.erasures;
     // The coordinators of now are others, whose certificates are of the newest authority.
     state.succession = snapshot.succession;
@@ -290,7 +291,11 @@ fn adopt(
         snapshot_time.as_millis()
     );
     let finding = Topic::new(&RESTORED, Scope::Fleet, generation).raise(message);
-    findings::note(state, context, finding.with_remedy(REMEDY));
+    let remedy = match state.policies() {
+        Some(_) => format!("{REMEDY}; until then no point goes by the snapshot's policies"),
+        None => REMEDY.to_owned(),
+    };
+    findings::note(state, context, finding.with_remedy(remedy));
 }
 
 const REMEDY: &str = "make sure that no coordinator of the old fleet runs any more, let every cluster \

@@ -13,12 +13,15 @@ mod words;
 
 use std::sync::Arc;
 
-use proto_types::{Level, LogTime};
+use imbl::OrdMap;
+use proto_types::{Level, LogIndex, LogTime};
+
+use crate::delayed::DelayedRow;
 
 pub(crate) use admins::note_role;
 pub use calendar::Zone;
 pub use changes::{Labels, SetLabels, SetPolicies};
-pub(crate) use changes::{put_labels, put_policies, set_labels, set_policies};
+pub(crate) use changes::{put_labels, put_policies, set_labels, set_policies, withdraw};
 pub use keep::{Keep, Rule};
 pub use policy::{Plan, Policies, Policy, Selector, Term};
 pub(crate) use removal::remove;
@@ -38,6 +41,8 @@ pub(crate) struct Retention {
     pub(crate) demoted: LogTime,
     /// The first admin enrolled anew, so that his row does not tell any more that he is the first.
     pub(crate) knows_founder: bool,
+    /// Acts that kept more of something and ended without being done. That part counts until they are `due`.
+    pub(crate) withdrawn: OrdMap<LogIndex, Arc<DelayedRow>>,
 }
 
 /// The policies that count.

@@ -7,8 +7,17 @@ use proto::ApiError;
 use proto_types::Code;
 
 /// Sections that are said once for the whole fleet.
-const SECTIONS: [&str; 8] =
-    ["raft", "limits", "scrub", "bucket", "snapshots", "certificates", "findings", "retention"];
+const SECTIONS: [&str; 9] = [
+    "raft",
+    "limits",
+    "scrub",
+    "bucket",
+    "snapshots",
+    "certificates",
+    "findings",
+    "retention",
+    "trial",
+];
 /// Keys in them that name files.
 const FILES: [&str; 2] = ["ca", "credentials"];
 /// Where a new coordinator has such files, beside its config.
@@ -105,6 +114,17 @@ impl Settings {
             Some(file) => Err(refused(format!("the fleet's settings name {:?}", file.path))),
             None => Ok(Self { table: sections_of(&table), files }),
         }
+    }
+
+    /// The same for a fleet that tries out the restore of one that runs, or for one that does not.
+    #[must_use]
+    pub fn for_trial(mut self, is_trial: bool) -> Self {
+        self.table.remove("trial");
+        if is_trial {
+            let section = [("beside_running_fleet".to_owned(), toml::Value::Boolean(true))];
+            self.table.insert("trial".to_owned(), toml::Table::from_iter(section).into());
+        }
+        self
     }
 
     /// The sections as TOML.

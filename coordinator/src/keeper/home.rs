@@ -30,14 +30,14 @@ const BATCH: usize = 32;
 /// Between two looks at the bucket, while bundles are kept there.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// Keeps the bundles' home until it is dropped.
-pub(crate) async fn keep_home(keeper: &Keeper) {
-    tokio::join!(keep_moving(keeper), keep_looking(keeper), inventory::keep(keeper));
+/// Keeps the bundles' home until it is dropped. The objects of a trial are those of a fleet that runs.
+pub(crate) async fn keep_home(keeper: &Keeper, is_trial: bool) {
+    tokio::join!(keep_moving(keeper, is_trial), keep_looking(keeper), inventory::keep(keeper));
 }
 
-async fn keep_moving(keeper: &Keeper) {
+async fn keep_moving(keeper: &Keeper, is_trial: bool) {
     loop {
-        let is_busy = match keeper.move_on().await {
+        let is_busy = match keeper.move_on(is_trial).await {
             Ok(is_busy) => is_busy,
             Err(error) => {
                 tracing::debug!(%error, "the bundles' home: a round is not complete");
@@ -81,7 +81,7 @@ fn spare(state: &State, voters: &Voters) -> impl Iterator<Item = (LogIndex, Bund
 
 impl Keeper {
     /// One round of the leader. True when the next one should come soon.
-    async fn move_on(&self) -> Result<bool, ApiError> {
+    async fn move_on(&self, is_trial: bool) -> Result<bool, ApiError> {
         let raft = &self.inner.raft;
         let state = raft.local().state;
         let home = *state.home();
@@ -92,7 +92,8 @@ impl Keeper {
         // need not.
         let view = raft.applied(raft.read_index().await?).await?;
         // A bucket that is gone must not hold up the move away from it; the look at it tells people.
-        let deleted = self.delete_given_up(&view).await.unwrap_or_else(|error| {
+        let deleted = if is_trial { Ok(0) } else { self.delete_given_up(&view).await };
+        let deleted = deleted.unwrap_or_else(|error| {
             tracing::debug!(%error, "objects that nobody needs are not deleted yet");
             0
         });

@@ -25,17 +25,23 @@ pub(super) enum Value {
 
 pub(super) fn parse(text: &str) -> Result<Node, Problem> {
     let text = text.trim_start_matches('\u{feff}');
-    let parsed: Spanned<Parsed> = serde_saphyr::from_str(text).map_err(|error| {
-        let said = error.without_snippet().to_string();
-        let said = said.split(" at line ").next().unwrap_or_default();
-        // What follows is advice to programmers.
-        let said = said.split(", set ").next().unwrap_or_default();
-        let said: String = said.chars().filter(|c| !c.is_control()).take(200).collect();
-        Problem {
-            line: error.location().map_or(1, line),
-            what: format!("not read as YAML: {said}"),
-        }
-    })?;
+    // `!not prod` must not be read as `prod`.
+    let options = serde_saphyr::options! { reject_unsupported_tags: true };
+    let parsed: Spanned<Parsed> =
+        serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+            let said = error.without_snippet().to_string();
+            let said = said.split(" at line ").next().unwrap_or_default();
+            // What follows is advice to programmers.
+            let said = said
+                .split([',', ';'])
+                .filter(|part| !part.contains("Options") && !part.contains("_options"));
+            let said = said.collect::<Vec<_>>().join(",");
+            let said: String = said.chars().filter(|c| !c.is_control()).take(200).collect();
+            Problem {
+                line: error.location().map_or(1, line),
+                what: format!("not read as YAML: {said}"),
+            }
+        })?;
     Ok(node(parsed, text))
 }
 

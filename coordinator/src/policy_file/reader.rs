@@ -220,7 +220,13 @@ impl Reader {
         };
         let mut terms = BTreeMap::new();
         for (key, value) in map {
-            let (label, term) = (self.text(key, "a label's key")?, self.term(value)?);
+            let label = self.text(key, "a label's key")?;
+            if matches!(value.value, Value::Nothing) {
+                let what =
+                    "has no value: write a label as in `env: prod`, with a space after the colon";
+                return self.refuse(key.line, format!("{} {what}", quoted(label)));
+            }
+            let term = self.term(value)?;
             if label.is_empty() || terms.insert(label.to_owned(), term).is_some() {
                 return self.refuse(key.line, "a label's key is empty, or stands twice");
             }
@@ -238,6 +244,10 @@ impl Reader {
         };
         let values = match &node.value {
             Value::List(list) if !list.is_empty() => list,
+            Value::Text(text) if text.contains(',') => {
+                let what = "is one value with a comma in it: write a list, as in [dev, test]";
+                return self.refuse(node.line, format!("{} {what}", quoted(text)));
+            }
             _ => std::slice::from_ref(node),
         };
         let values = values.iter().map(|one| self.text(one, "a label's value").map(str::to_owned));

@@ -112,7 +112,13 @@ fn what_is_wrong_is_refused_with_its_line() {
         (format!("{FLEET}drill: 1\n"), "line 14: unknown key \"drill\""),
         (FLEET.replace("    clusters: {}\n", ""), "line 5: a policy lacks clusters"),
         (one("", "{daily: 1}"), "clusters must be a map of labels"),
-        (one("{env: }", "{daily: 1}"), "line 4: a label's value must be one word"),
+        (one("{env: }", "{daily: 1}"), "line 4: \"env\" has no value"),
+        (one("{env:prod}", "{daily: 1}"), "line 4: \"env:prod\" has no value"),
+        (one("{env: !not prod}", "{daily: 1}"), "line 4: not read as YAML"),
+        (
+            one("\n      env:\n        not: a, b", "{daily: 1}"),
+            "line 6: \"a, b\" is one value with a comma",
+        ),
         (one("{env: []}", "{daily: 1}"), "line 4: a label's value must be one word"),
         (one("{env: {in: [a]}}", "{daily: 1}"), "line 4: unknown key \"in\""),
         (one(&format!("{{a: {}}}", "x".repeat(5000)), "{daily: 1}"), "take more than 4096 bytes"),
@@ -134,6 +140,7 @@ fn what_is_wrong_is_refused_with_its_line() {
     ] {
         let refused = parse(&text).err().unwrap_or_else(|| panic!("taken: {text}"));
         assert!(refused.starts_with("f.yaml ") && refused.contains(said), "{text:.400}: {refused}");
+        assert!(!refused.to_lowercase().contains("options"), "{refused}");
     }
     let both = parse(&format!("{FLEET}    rpo: 15m\n    drill: x\n")).unwrap_err();
     assert!(both.contains("line 14") && both.contains("line 15"), "{both}");

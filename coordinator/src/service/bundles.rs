@@ -23,6 +23,11 @@ impl Shared {
         // Also where they go there already: a bucket that lost its mark is used again only when an
         // admin says so.
         if to == BundleHome::Bucket {
+            if self.config.is_trial {
+                let why = "this fleet is a trial, and its bucket is that of the fleet that runs; once that one \
+                           is gone for good, take [trial] out of every config";
+                return Err(ApiError::new(Code::Conflict, why));
+            }
             self.require_bucket_everywhere().await?;
             self.keeper.claim_bucket(self.config.fleet.id).await?;
         }

@@ -18,6 +18,7 @@ use super::fleet::cluster_by_name;
 use super::{ReceiverStreamOf, Shared, convert};
 use crate::policy_file::PolicyFile;
 use crate::raft::Published;
+use crate::retention;
 use verdicts::Change;
 
 /// Messages between the judging of points and the network.
@@ -60,7 +61,10 @@ impl Shared {
         &self,
         message: v1::LabelClusterRequest,
     ) -> Result<v1::LabelClusterResponse, ApiError> {
-        let cluster = cluster_by_name(&self.view(false).await?, &message.cluster_name)?.id;
+        let before = cluster_by_name(&self.view(false).await?, &message.cluster_name)?.clone();
+        let cluster = before.id;
+        let not_there = message.remove.iter().filter(|key| !before.labels.contains_key(*key));
+        let not_there = not_there.cloned().collect();
         let (set, remove) =
             (message.set.into_iter().collect(), message.remove.into_iter().collect());
         let command = SetLabels { cluster, set, remove };
@@ -79,7 +83,7 @@ impl Shared {
         let waiting = view.state.labels_waiting(&cluster).map(|(_, labels)| labels);
         let labels = waiting.or(view.state.cluster(&cluster).map(|cluster| &cluster.labels));
         let labels = labels.into_iter().flatten().map(|(k, v)| (k.clone(), v.clone())).collect();
-        Ok(v1::LabelClusterResponse { change: Some(change), labels })
+        Ok(v1::LabelClusterResponse { change: Some(change), labels, not_there })
     }
 
     async fn judge_points(
@@ -138,6 +142,11 @@ impl Policies for PoliciesService {
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let state = &view.state;
+            if retention::is_first_owed(&self.0.config, state) {
+                let why = "the policy file that the fleet was founded with does not count yet; if that \
+                           lasts, the leader's log says why";
+                return Err(ApiError::new(Code::Unavailable, why));
+            }
             let (in_force, waiting) = (state.in_force(), state.policies_waiting());
             Ok(v1::GetPoliciesResponse {
                 read: Some(self.0.read_info(&view, stale)),
@@ -147,6 +156,7 @@ impl Policies for PoliciesService {
                 waiting: waiting.map(|(_, policies)| verdicts::set(state, policies)),
                 act: waiting.map_or(0, |(act, _)| act.get()),
                 frozen: state.time_is_frozen(),
+                restored: state.restored_at().is_some(),
             })
         };
         self.0.answer("GetPolicies", work).await

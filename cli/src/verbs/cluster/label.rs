@@ -54,6 +54,9 @@ pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
             async move { PoliciesClient::new(channel).label_cluster(request).await }
         })
         .await?;
+    for key in &answer.not_there {
+        context.screen.note(&format!("{} has no label {}", plain(&arguments.name), plain(key)));
+    }
     let change = ChangeView::from(answer.change.unwrap_or_default());
     let diff = match change.act {
         Some(act) => Some(judge(&client, Some(Change::Act(act)), &Detail::default(), false).await?),

@@ -56,7 +56,8 @@ pub struct InitArgs {
     /// Take a damaged snapshot too, as long as what it says of the fleet is whole
     #[arg(long)]
     pub partial: bool,
-    /// Found it although the snapshot's fleet runs: to try a restore out, where no agent of it comes
+    /// Found it although the snapshot's fleet runs: to try a restore out, where no agent of it comes. It reads
+    /// that fleet's bucket, deletes nothing there, and saves no snapshots
     #[arg(long)]
     pub trial: bool,
     /// Take over what the fleet's coordinators had in common, [snapshots], [bucket], [limits] and the like,
@@ -213,7 +214,7 @@ async fn found(arguments: InitArgs, context: &Context) -> Result<FoundedView> {
         None => Settings::default(),
     };
     let node = FirstNode {
-        settings,
+        settings: settings.for_trial(arguments.trial),
         policy: policy.map(|(file, _)| file.text),
         id,
         name: arguments.node_name.unwrap_or_else(|| format!("coordinator-{id}")),

@@ -4,10 +4,11 @@ use std::io::Read;
 use std::path::Path;
 
 use agent::shown;
-use coordinator::policy_file::{BYTES_MAX, DEFAULT, PolicyFile};
+use coordinator::policy_file::{BYTES_MAX, DEFAULT, Keep, PolicyFile, Rule};
 use proto::v1;
 use proto_types::{Code, file_text};
 
+use crate::context::Context;
 use crate::error::{CliError, Result};
 
 /// The file as it is sent, and what it says.
@@ -16,6 +17,22 @@ pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
     let text = if path.as_os_str() == "default" { DEFAULT.to_owned() } else { text(path)? };
     let file = PolicyFile::parse(&name, &text)?;
     Ok((v1::PolicyFile { name, text }, file))
+}
+
+/// Says what a file that is taken may not be meant to say.
+pub(crate) fn warn(file: &PolicyFile, context: &Context) {
+    let counts_periods = |keep: &Keep| Rule::CALENDAR.into_iter().any(|rule| keep.get(rule) > 0);
+    let all = &file.policies.list;
+    if all.iter().any(|policy| policy.clusters.0.is_empty() && counts_periods(&policy.keep)) {
+        return;
+    }
+    for policy in all.iter().filter(|policy| !counts_periods(&policy.keep)) {
+        context.screen.note(&format!(
+            "warning: by {} alone, the first point after a pause longer than `within` lets all before it go \
+             but for `last`: add a rule such as daily: 14",
+            policy.name
+        ));
+    }
 }
 
 fn text(path: &Path) -> Result<String> {

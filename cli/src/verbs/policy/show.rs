@@ -30,6 +30,7 @@ struct View {
     waiting: Option<SetView>,
     act: Option<u64>,
     frozen: bool,
+    restored: bool,
     stale: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster: Option<ClusterVerdictView>,
@@ -54,6 +55,7 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
         waiting: found.waiting.map(SetView::from),
         act: Some(found.act).filter(|act| *act != 0),
         frozen: found.frozen,
+        restored: found.restored,
         stale,
         cluster,
     };
@@ -76,6 +78,10 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
         }
         if view.frozen {
             text += "time is frozen: nothing goes before `strongroom fleet confirm-time`\n";
+        }
+        if view.restored && view.in_force.is_some() {
+            text +=
+                "the fleet was restored: nothing goes before the finding `restored` is cleared\n";
         }
         if view.stale {
             text += "stale: one coordinator's answer, not confirmed by a majority\n";

@@ -44,7 +44,7 @@ async fn first_point(cluster: &str, context: &Context) -> Option<String> {
         crate::verbs::backup::points(&client, cluster, false, u64::MAX).await.ok()?.pop()?;
     let committed = when::local(LogTime::from_millis(first.committed_ms), &TimeZone::system());
     Some(format!(
-        "the first one is of {committed}: give --point {}@{}",
+        "the oldest one that is kept is of {committed}: give --point {}@{}",
         plain(cluster),
         first.sequence
     ))

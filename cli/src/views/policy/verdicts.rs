@@ -75,6 +75,8 @@ pub(crate) struct ClusterVerdictView {
     going: Vec<[u64; 2]>,
     bundles_freed: u64,
     bytes_freed: u64,
+    /// By which other labels of it wait.
+    labels_act: Option<u64>,
     /// Newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     verdicts: Vec<PointVerdictView>,
@@ -127,7 +129,10 @@ impl ClusterVerdictView {
     /// Each line that counts for it, with where it comes from.
     pub(crate) fn sources(&self, file: &str, zone: &TimeZone) -> String {
         let head = format!("{} with {}", self.cluster, labels_text(&self.now.labels));
-        let (points, all) = (self.point_rows(zone), count(self.points, "point"));
+        let waits =
+            |act| format!("other labels wait as act {act}: `strongroom pending show {act}`\n");
+        let points = self.point_rows(zone) + &self.labels_act.map(waits).unwrap_or_default();
+        let all = count(self.points, "point");
         let Some((name, most)) = self.now.time_zone.as_ref().zip(self.now.points_most) else {
             return format!("{head}: no policy names it, so it keeps everything: {all}\n{points}");
         };
@@ -186,6 +191,7 @@ impl VerdictsView {
                 going: verdict.going.iter().map(|run| [run.first, run.last]).collect(),
                 bundles_freed: verdict.bundles_freed,
                 bytes_freed: verdict.bytes_freed,
+                labels_act: Some(verdict.labels_act).filter(|act| *act != 0),
                 verdicts: Vec::new(),
             });
         }

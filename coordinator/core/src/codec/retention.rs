@@ -6,8 +6,8 @@ use std::sync::Arc;
 use prost::Message;
 use proto_types::{LogTime, Sequence};
 
-use super::DecodeError;
 use super::wire::{At, WireId, id};
+use super::{DecodeError, delayed};
 use crate::retention::{
     InForce, Keep, Policies, Policy, RemovePoints, Retention, Rule, Run, Selector, SetLabels, Term,
     Zone,
@@ -161,6 +161,9 @@ pub(super) struct WireRetention {
     demoted_ms: u64,
     #[prost(bool, tag = "5")]
     knows_founder: bool,
+    /// By their numbers.
+    #[prost(message, repeated, tag = "6")]
+    withdrawn: Vec<delayed::WireActRow>,
 }
 
 pub(super) fn put_row(row: &Retention) -> WireRetention {
@@ -171,16 +174,20 @@ pub(super) fn put_row(row: &Retention) -> WireRetention {
         since_ms: in_force.map_or(0, |in_force| in_force.since.as_millis()),
         demoted_ms: row.demoted.as_millis(),
         knows_founder: row.knows_founder,
+        withdrawn: row.withdrawn.iter().map(|(act, row)| delayed::put_row(*act, row)).collect(),
     }
 }
 
 pub(super) fn get_row(wire: &WireRetention) -> Result<Retention, DecodeError> {
     let policies = wire.policies.as_ref().map(get_policies).transpose()?;
     let since = LogTime::from_millis(wire.since_ms);
+    let withdrawn = wire.withdrawn.iter().cloned().map(delayed::get_row);
+    let withdrawn = withdrawn.map(|row| row.map(|(act, row)| (act, Arc::new(row))));
     let row = Retention {
         in_force: policies.map(|policies| InForce { policies, by: wire.by.clone(), since }),
         demoted: LogTime::from_millis(wire.demoted_ms),
         knows_founder: wire.knows_founder,
+        withdrawn: withdrawn.collect::<Result<_, _>>()?,
     };
     let is_written = row != Retention::default() && put_row(&row) == *wire;
     if is_written { Ok(row) } else { Err(At(WHAT, "row").invalid()) }

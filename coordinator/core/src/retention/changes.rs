@@ -11,7 +11,8 @@ use super::InForce;
 use super::policy::{Plan, Policies};
 use crate::apply::Context;
 use crate::audit::{Actor, Sender};
-use crate::delayed::{self, DelayedAct};
+use crate::delayed::{self, DelayedAct, DelayedRow};
+use crate::limits::WITHDRAWN_MAX;
 use crate::outcome::Outcome;
 use crate::refusal::{Field, Refusal};
 use crate::rows::Cluster;
@@ -75,7 +76,7 @@ pub(crate) fn set_policies(
         let act = delayed::begin(state, context, by, what, withdrawn)?;
         return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
     }
-    withdrawn.inspect(|act| delayed::end(state, context, *act));
+    withdrawn.inspect(|act| withdraw(state, context, *act));
     if state.policies() != Some(policies) {
         put_policies(state, context.now, policies, by);
     }
@@ -102,9 +103,28 @@ pub(crate) fn set_labels(
         let act = delayed::begin(state, context, by, what, withdrawn)?;
         return Ok(Outcome::RetentionSet { act: Some(act), withdrawn });
     }
-    withdrawn.inspect(|act| delayed::end(state, context, *act));
+    withdrawn.inspect(|act| withdraw(state, context, *act));
     put_labels(state, &command.cluster, labels);
     Ok(Outcome::RetentionSet { act: None, withdrawn })
+}
+
+/// An act ends without being done. What it has kept meanwhile does not go by one admin's word: it stays for
+/// as long as acts wait.
+pub(crate) fn withdraw(state: &mut State, context: &mut Context<'_>, act: LogIndex) {
+    let keeps_more = |row: &&Arc<DelayedRow>| {
+        state.clusters().any(|cluster| {
+            let plan = Plan::of(state.policies(), &cluster.labels);
+            state.plan_by(&row.what, cluster).is_some_and(|other| plan.keeps_less_than(&other))
+        })
+    };
+    if let Some(row) = state.acts.get(&act).filter(keeps_more) {
+        let due = context.now.plus_millis(state.act_delay.delay_ms);
+        let row = Arc::new(DelayedRow { due, ..row.as_ref().clone() });
+        let lasting = state.retention.withdrawn.iter().filter(|(_, row)| row.due > context.now);
+        let newest = lasting.rev().take(WITHDRAWN_MAX - 1).map(|(act, row)| (*act, row.clone()));
+        state.retention.withdrawn = newest.chain([(act, row)]).collect();
+    }
+    delayed::end(state, context, act);
 }
 
 /// They count from now on.
@@ -175,11 +195,29 @@ impl State {
         })
     }
 
-    /// Every plan that a cluster has, or will have by what waits.
-    pub(super) fn plans<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = Plan<'a>> {
-        self.all_policies().flat_map(move |policies| {
+    /// Every plan that a cluster has, will have by what waits, or would have had by what did until lately.
+    pub(super) fn plans<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        now: LogTime,
+    ) -> impl Iterator<Item = Plan<'a>> {
+        let lately = self.retention.withdrawn.values().filter(move |row| row.due > now);
+        let lately = lately.filter_map(|row| self.plan_by(&row.what, cluster));
+        let all = self.all_policies().flat_map(move |policies| {
             self.all_labels(cluster).map(move |labels| Plan::of(policies, labels))
-        })
+        });
+        all.chain(lately)
+    }
+
+    /// The plan that a cluster would have by this act alone, where it is about that.
+    fn plan_by<'a>(&'a self, act: &'a DelayedAct, of: &Cluster) -> Option<Plan<'a>> {
+        match act {
+            DelayedAct::SetPolicies { policies } => Some(Plan::of(Some(policies), &of.labels)),
+            DelayedAct::SetLabels { cluster, labels } if *cluster == of.id => {
+                Some(Plan::of(self.policies(), labels))
+            }
+            _ => None,
+        }
     }
 
     fn all_policies(&self) -> impl Iterator<Item = Option<&Policies>> {

@@ -111,10 +111,15 @@ impl State {
             return None;
         }
         let is_old = |point: &&PointRow| now.millis_since(point.committed) >= grace_ms;
-        let below = self.points(&cluster.id).rev().find(is_old)?.sequence;
+        let settled = self.points(&cluster.id).rev().find(is_old)?;
+        let below = settled.sequence;
+        // An agent that is back has as long to renew what it held.
+        let is_let_go = |number: &Sequence| {
+            !self.holds.get(&(cluster.id, *number)).is_some_and(|h| h.outlasts(settled.committed))
+        };
         let verdicts = self.verdicts(cluster, now);
         let going = verdicts.going().map(|point| point.sequence).take_while(|n| *n < below);
-        let going: Vec<Sequence> = going.take(REMOVED_POINTS_MAX).collect();
+        let going: Vec<Sequence> = going.filter(is_let_go).take(REMOVED_POINTS_MAX).collect();
         let worth = (verdicts.points.len() / JUDGED_PER_REMOVED).min(REMOVED_POINTS_MAX);
         if below != cluster.head.sequence && going.len() < worth {
             return None;

@@ -33,16 +33,22 @@ pub enum Reason<'a> {
     Oldest(Rule),
     /// It is held until then.
     Held(LogTime),
+    /// Its agent held it, and has been silent since.
+    Unrenewed,
     /// Somebody reads it.
     Read(ReadPurpose),
     /// The rules would want it in the place of a point that lacks bundles.
     StandsIn,
-    /// A change that waits would keep it.
+    /// Every point of its cluster lacks bundles.
+    NoneWhole,
+    /// A change that waits, or did until lately, would keep it.
     Awaited,
     /// No policy names its cluster.
     NoPolicy,
     /// Time is frozen.
     Frozen,
+    /// The fleet was restored, and nobody has said yet that all is well.
+    Restored,
 }
 
 /// How good a point is: as the worst of its sources.

@@ -30,12 +30,16 @@ impl State {
         let plan = Plan::of(self.policies(), &cluster.labels);
         let mut verdicts = self.verdicts_by(cluster, plan, now);
         // What keeps more counts at once, also as a part of a change that has to wait.
-        for awaited in self.plans(cluster).filter(|awaited| plan.keeps_less_than(awaited)) {
+        for awaited in self.plans(cluster, now).filter(|awaited| plan.keeps_less_than(awaited)) {
             let other = self.verdicts_by(cluster, awaited, now);
             verdicts.keep_also(Reason::Awaited, |at| !other.reasons[at].is_empty());
         }
         if self.time_is_frozen() {
             verdicts.keep_also(Reason::Frozen, |_| true);
+        }
+        // Somebody may have restored an old snapshot for a point whose hold is long over.
+        if self.restored_at().is_some() {
+            verdicts.keep_also(Reason::Restored, |_| true);
         }
         verdicts
     }
@@ -55,8 +59,13 @@ impl State {
             Plan::Everything => verdicts.keep_also(Reason::NoPolicy, |_| true),
             Plan::Rules(keep, zone) => verdicts.follow(keep, zone),
         }
-        let holds = self.holds_of(&cluster.id).filter(|(_, hold)| hold.until > now);
-        let holds = holds.map(|(sequence, hold)| (sequence, Reason::Held(hold.until)));
+        let holds =
+            self.holds_of(&cluster.id).filter_map(|(sequence, hold)| match hold.until > now {
+                true => Some((sequence, Reason::Held(hold.until))),
+                false => {
+                    hold.outlasts(self.last_heard(cluster)).then_some((sequence, Reason::Unrenewed))
+                }
+            });
         let reads = self.reads.values().filter(|lease| lease.cluster == cluster.id);
         let reads = reads.map(|lease| (lease.sequence, Reason::Read(lease.purpose)));
         // An upload builds on the newest point, or is ended.
@@ -85,6 +94,8 @@ impl<'a> Verdicts<'a> {
             let mut wanted = vec![false; all.len()];
             stay(&whole, keep, zone, &mut |at, _| wanted[places[at]] = true);
             self.keep_also(Reason::StandsIn, |at| wanted[at]);
+            // Nobody knows of which the bundles come back.
+            self.keep_also(Reason::NoneWhole, |_| whole.is_empty());
         }
     }
 

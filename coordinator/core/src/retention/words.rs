@@ -67,8 +67,13 @@ impl Speaker<'_> {
             }
             Reason::Read(purpose) => format!("being read: {}", purpose.as_str()),
             Reason::StandsIn => "stands in for a point that lacks bundles".to_owned(),
-            Reason::Awaited => "a change that waits would keep it".to_owned(),
+            Reason::Awaited => {
+                "a change that waits, or was withdrawn lately, would keep it".to_owned()
+            }
             Reason::NoPolicy => "no policy names the cluster".to_owned(),
+            Reason::Unrenewed => "held by its agent, which has been silent since".to_owned(),
+            Reason::NoneWhole => "every point of the cluster lacks bundles".to_owned(),
+            Reason::Restored => "the finding `restored` stands".to_owned(),
             Reason::Frozen => "time is frozen".to_owned(),
         }
     }

@@ -136,7 +136,8 @@ fn invariant_b2_a_removal_is_decided_again_and_spares_what_is_held_or_read() {
     // Between the leader's look and its entry.
     world.open_read(1, lease(1), 3);
     let until = now.plus_millis(HOUR_MS);
-    world.ok(Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(5), until }));
+    let hold = HoldPoint { cluster: cluster(1), sequence: seq(5), until };
+    admin(&mut world, "ann", Command::HoldPoint(hold));
     assert_eq!(world.ok(Command::RemovePoints(due)), Outcome::PointsRemoved { removed: 3 });
     assert_eq!(numbers(&world), [3, 5, 6]);
     // Point 3 says only that nothing changed: all its files came with points that are gone.
@@ -175,12 +176,41 @@ fn retention_leaves_a_point_alone_until_the_next_is_old_enough() {
 fn retention_a_point_that_lacks_bundles_pushes_out_no_whole_one() {
     let mut world = six();
     let home = world.state.home().changed;
-    for node in [1, 2, 3].map(NodeId::new) {
-        let (present, absent) = (vec![], vec![bundle("c5")]);
-        world.ok(Command::RecordHolders(RecordHolders { node, present, absent, home }));
-    }
+    let lose = |world: &mut World, label: &str| {
+        for node in [1, 2, 3].map(NodeId::new) {
+            let (present, absent) = (vec![], vec![bundle(label)]);
+            world.ok(Command::RecordHolders(RecordHolders { node, present, absent, home }));
+        }
+    };
+    lose(&mut world, "c5");
     prune(&mut world);
     assert_eq!(numbers(&world), [4, 6]);
+    // Nobody knows which of the two will be whole again.
+    lose(&mut world, "c4");
+    assert_eq!(prune(&mut world), 0);
+}
+
+#[test]
+fn retention_what_an_agent_held_stays_while_that_is_silent() {
+    let mut world = six();
+    let hold = |world: &World, number| {
+        let until = LogTime::from_millis(world.now_ms + HOUR_MS);
+        Command::HoldPoint(HoldPoint { cluster: cluster(1), sequence: seq(number), until })
+    };
+    let command = hold(&world, 2);
+    by(&mut world, Actor::Agent(cluster(1)), command);
+    world.now_ms += 1000 * HOUR_MS;
+    let command = hold(&world, 6);
+    admin(&mut world, "ann", command);
+    remove_all(&mut world);
+    assert_eq!(numbers(&world), [2, 6]);
+    // It is back, and has a minute to say it again.
+    world.commit_delta(1);
+    let due = |after_ms| {
+        let now = LogTime::from_millis(world.now_ms + after_ms);
+        world.state.removal_due(world.state.cluster(&cluster(1)).unwrap(), now, 60_000).is_some()
+    };
+    assert_eq!([due(59_999), due(60_000)], [false, true]);
 }
 
 #[test]

@@ -107,6 +107,10 @@ fn retention_the_part_of_a_waiting_change_that_keeps_more_counts_already() {
     prune(&mut world);
     assert_eq!(numbers(&world), [2, 3]);
     admin(&mut world, "bo", Command::DecideAct(DecideAct { act, approve: false }));
+    // To cancel it keeps less, too.
+    world.now_ms += WAIT_MS - 1;
+    assert_eq!(prune(&mut world), 0);
+    world.now_ms += 1;
     assert_eq!(prune(&mut world), 1);
 }
 

@@ -75,6 +75,7 @@ impl Change {
                 .collect(),
             bundles_freed,
             bytes_freed,
+            labels_act: state.labels_waiting(&cluster.id).map_or(0, |(act, _)| act.get()),
         };
         let points = if with_points { verdicts.in_words() } else { Vec::new() };
         let points = points.into_iter().rev().map(|(point, stays, reasons)| v1::PointVerdict {
