@@ -21,7 +21,7 @@ const TEXT_BYTES_MAX: u64 = 2 << 20;
 /// Larger ones under different keys are not compared.
 const COMPARED_BYTES_MAX: u64 = 32 << 20;
 /// A larger snapshot is not opened.
-const BESIDE_BYTES_MAX: u64 = 128 << 20;
+const BESIDE_BYTES_MAX: u64 = 64 << 20;
 /// What is fetched together, unless one item takes more.
 const BATCH_BYTES: u64 = 16 << 20;
 /// All that one call fetches.
