@@ -159,6 +159,11 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     for number in [2_u8, 13, 14] {
         assert_restores(&fleet, &agent, number.into(), &trees[usize::from(number) - 1]).await;
     }
+    let kek = agent.kek();
+    let history = ["backup", "history", "large", "--cluster", "harbour", "--kek", text(&kek)];
+    let told = Cli::finish(agent.cli.command_for_people(&history)).await.success().stdout;
+    assert!(told.contains("between") && told.contains("or earlier"), "times across gaps: {told}");
+    assert_eq!(told.matches("strongroom restore --point").count(), 3, "{told}");
     let to = fleet.scratch("never");
     let gone = agent.restore(&["--point", "3"], &to).await;
     gone.assert_refused("a point that went", Code::PointNotFound, &["policy may have let it go"]);

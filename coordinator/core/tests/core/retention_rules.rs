@@ -129,6 +129,9 @@ fn retention_case_07_a_week_over_new_year_is_one() {
     assert_eq!(staying(&world, &rules, "UTC"), [4, 3, 1]);
     assert_eq!(why(&world, &rules, 3), "newest proved of week 53 of 2026");
     assert_eq!(why(&world, &rules, 2), "1 January 12:00 (point 3) is newer in the same week");
+    // Weeks end on Sunday night.
+    let world = history(&["2027-01-02T12:00", "2027-01-03T23:59", "2027-01-04T00:00"]);
+    assert_eq!(staying(&world, &[(Weekly, 2)], "UTC"), [3, 2]);
 }
 
 #[test]
