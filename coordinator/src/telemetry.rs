@@ -477,6 +477,7 @@ pub(crate) fn install(
     // There from the first look on, so that a rate over them begins at the first rejection.
     counter!(REJECTED, "reason" => proto_types::Code::Unavailable.as_str()).increment(0);
     counter!(CONNECTIONS_REFUSED).increment(0);
+    counter!(POINTS_REMOVED).increment(0);
     gauge!(AUDIT_HEAD).set(0.0);
     counter!(UNAUTHENTICATED).increment(0);
     for outcome in ["accepted", "refused"] {
