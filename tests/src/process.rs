@@ -4,11 +4,11 @@
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::wait::until_in;
+use crate::wait::{PATIENCE, until_in};
 
 /// How long a server may take to end after it was asked to. The last of two voters tries to hand over, waits
 /// for a majority, and lets its callers finish.
@@ -110,5 +110,22 @@ impl Drop for Process {
         // It may have ended by itself, which is as good.
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+}
+
+/// Waits for the end of a killed program. Its last thread gives up locks and sockets, which need not be
+/// the one that was killed: whoever comes next would find the socket answering, and then not.
+pub(crate) fn wait_gone(program: Pid) {
+    let threads = format!("/proc/{}/task", program.as_raw_nonzero());
+    let lives = || {
+        let mut threads = std::fs::read_dir(&threads).into_iter().flatten().flatten();
+        threads.any(|thread| {
+            let stat = std::fs::read_to_string(thread.path().join("stat"));
+            stat.is_ok_and(|text| !text.contains(") Z") && !text.contains(") X"))
+        })
+    };
+    let started = Instant::now();
+    while lives() && started.elapsed() < PATIENCE {
+        std::thread::sleep(Duration::from_millis(2));
     }
 }

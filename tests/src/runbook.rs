@@ -12,6 +12,7 @@ use std::process::Command;
 use crate::binary::{strongroom, workspace};
 use crate::cli::{Cli, forget_settings};
 use crate::fleet::{Fleet, Node};
+use crate::process::wait_gone;
 
 /// Where root runs the tests, the pages are followed as root, and the unit names another user, for whom
 /// `nobody` stands: what root leaves to the service has to be that user's.
@@ -26,9 +27,9 @@ says() { sed -n "s/^$1=//p" "$unit"; }
 states=$(says StateDirectory)
 home="$RUNBOOK_HOST/var/lib/${states##* }/"
 is_root() { [ "$(id -u)" = 0 ]; }
+# Locks and sockets are held until the last thread has ended, which need not be the first.
 active() {
-  [ -f "$pidfile" ] && state=$(sed -n 's/^State:[[:space:]]*//p' "/proc/$(cat "$pidfile")/status" 2>/dev/null) \
-    && [ -n "$state" ] && [ "${state:0:1}" != Z ]
+  [ -f "$pidfile" ] && grep -qs '^State:[[:space:]]*[^ZX[:space:]]' "/proc/$(cat "$pidfile")"/task/*/status
 }
 case "$verb" in
   start)
@@ -317,7 +318,7 @@ fn on(host: &Path, path: &str) -> PathBuf {
     host.join(path.trim_start_matches('/'))
 }
 
-/// SIGKILL to the process that a host's `systemctl` started, if it still runs.
+/// SIGKILL to the process that a host's `systemctl` started, if it still runs; gone on return.
 pub(crate) fn kill(host: &Path) {
     let pid = std::fs::read_to_string(host.join("pid")).ok();
     let pid =
@@ -325,6 +326,7 @@ pub(crate) fn kill(host: &Path) {
     if let Some(pid) = pid {
         // It may have ended by itself.
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+        wait_gone(pid);
         let _ = std::fs::remove_file(host.join("pid"));
     }
 }
@@ -350,7 +352,20 @@ pub(crate) fn blocks(text: &str) -> VecDeque<Block> {
 
 #[cfg(test)]
 mod tests {
-    use super::{blocks, documented, units};
+    use super::{Command, blocks, documented, kill, units};
+
+    #[test]
+    fn what_a_host_ran_has_ended_when_it_is_killed() {
+        let host = tempfile::tempdir().unwrap();
+        for _ in 0..20 {
+            let mut child = Command::new("sleep").arg("60").spawn().unwrap();
+            std::fs::write(host.path().join("pid"), child.id().to_string()).unwrap();
+            kill(host.path());
+            let ended = child.try_wait().unwrap();
+            child.wait().unwrap();
+            assert!(ended.is_some());
+        }
+    }
 
     #[test]
     fn the_pages_and_the_unit_mean_the_same_config_file() {

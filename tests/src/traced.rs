@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use storage::disk::steps::{self, Action};
 
-use crate::process::Process;
+use crate::process::{Process, wait_gone};
 
 /// What is held and shown. Bytes written are not: what a killed process wrote stays.
 const CALLS: &str = "fsync,fdatasync,syncfs,rename,renameat,renameat2,unlink,unlinkat,mkdir,mkdirat,\
@@ -165,23 +165,6 @@ fn program_of(thread: Pid) -> Option<Pid> {
     let status = status.ok()?;
     let group = status.lines().find_map(|line| line.strip_prefix("Tgid:"))?;
     group.trim().parse().ok().and_then(Pid::from_raw)
-}
-
-/// Waits for the end of a killed program. Its last thread gives up locks and sockets, which need not be
-/// the one that was killed: whoever comes next would find the socket answering, and then not.
-fn wait_gone(program: Pid) {
-    let threads = format!("/proc/{}/task", program.as_raw_nonzero());
-    let lives = || {
-        let mut threads = std::fs::read_dir(&threads).into_iter().flatten().flatten();
-        threads.any(|thread| {
-            let stat = std::fs::read_to_string(thread.path().join("stat"));
-            stat.is_ok_and(|text| !text.contains(") Z") && !text.contains(") X"))
-        })
-    };
-    let started = Instant::now();
-    while lives() && started.elapsed() < PATIENCE {
-        std::thread::sleep(Duration::from_millis(2));
-    }
 }
 
 /// Reads a line, or as much of one as strace writes before it lets the program go on.
