@@ -1,7 +1,8 @@
-//! What changed, and when, in a real API server, a real Vault, and a NeuVector.
+//! What changed, and when, in a real API server, a real Vault and Consul, and a NeuVector.
 
 use counterpart::State;
 use serde_json::{Value, json};
+use tests::consul::Consul;
 use tests::neuvector::NeuVector;
 use tests::vault::{Plan, Vault};
 use tests::{Agent, KubeServer, Shared};
@@ -138,6 +139,28 @@ async fn vault_changes_name_fields_and_a_deleted_secret_comes_back_by_its_comman
     let words: Vec<&str> = command.chain(["--safety-dir", text(&safety)]).collect();
     let _ = agent.cli.run(&words).await.success();
     assert_eq!(vault.get("secret/shop/db").await["password"], "hunter-2");
+}
+
+#[tokio::test]
+async fn consul_changes_name_the_key_and_never_its_value() {
+    let Some(consul) = Consul::start("consul_changes_name_*", false).await else { return };
+    let table = format!("[[sources]]\nkind = \"consul\"\naddress = {:?}\n", consul.address());
+    let (fleet, agent) = enrol(&table).await;
+    consul.call("PUT", "kv/app/password", "hunter-1").await;
+    let first = proved(&agent).await;
+    consul.call("PUT", "kv/app/password", "hunter-2").await;
+    let last = proved(&agent).await;
+
+    let states = states(&agent, "kv/app/password").await;
+    assert_eq!(states[0]["note"], "what it holds differs (hidden)");
+    let said = all_said(&agent, [first, last]).await;
+    assert!(!said.contains("hunter") && !said.contains("aHVudGVy"), "{said}");
+
+    let safety = fleet.scratch("safety");
+    let command = states[1]["command"].as_str().expect("a command").split(' ').skip(1);
+    let words: Vec<&str> = command.chain(["--safety-dir", text(&safety)]).collect();
+    let _ = agent.cli.run(&words).await.success();
+    assert_eq!(consul.get("app/password").await.0, "aHVudGVyLTE=");
 }
 
 #[tokio::test]

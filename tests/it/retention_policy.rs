@@ -7,7 +7,7 @@ use proto_types::Code;
 use serde_json::json;
 use tests::fleet::NODES;
 use tests::founded::{Founded, Host};
-use tests::skip::{faketime, skip};
+use tests::skip::{clock_ahead, faketime, skip};
 use tests::wait::until_so;
 use tests::{Agent, Cli, Fleet, Settings, released, until};
 
@@ -185,4 +185,55 @@ async fn retention_a_new_fleet_has_its_policy_and_its_only_admin_needs_nobody() 
     let applied = founded.json(0, &["policy", "apply", text(&file)]).await;
     assert!(applied["counts"] == false && applied["due"].is_string(), "{applied}");
     assert_eq!(founded.json(0, &["pending", "list"]).await["acts"][0]["due"], applied["due"]);
+
+    if let Err(why) = faketime() {
+        return skip("retention_a_new_fleet_*", &why);
+    }
+    let file_in_force = async |founded: &Founded| {
+        founded.json(0, &["policy", "show"]).await["in_force"]["file"].take()
+    };
+    // A fleet that was off believes a day at a time.
+    for day in 1..=4 {
+        assert_eq!(file_in_force(&founded).await, shown["in_force"]["file"]);
+        assert!(founded.hosts[0].stop().await.success());
+        founded.hosts[0].start_with(clock_ahead(23 * day));
+        founded.serves().await;
+        // An entry, so that the log knows of that day.
+        founded.json(0, &["cluster", "label", "harbour", &format!("day={day}")]).await;
+    }
+    until_so("the act is done", async || file_in_force(&founded).await == "fleet.yaml").await;
+    assert_eq!(founded.json(0, &["pending", "list"]).await["acts"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_a_fleet_founded_again_has_the_policy_of_its_snapshot_or_none() {
+    for policy in [&["--policy", "default"][..], &[]] {
+        let mut founded = Founded::prepare(|root| vec![Host::on_loopback(root, 1)]).await;
+        let _ = founded.init(policy).await.success();
+        founded.hosts[0].start();
+        founded.serves().await;
+        let before = until("the policy counts, if there is one", async || {
+            let in_force = founded.json(0, &["policy", "show"]).await["in_force"].take();
+            (in_force.is_null() == policy.is_empty()).then_some(in_force)
+        })
+        .await;
+        let [snapshot, key] =
+            ["fleet.snapshot", "keys/recovery.key"].map(|name| founded.directory().join(name));
+        let (snapshot, key) = (text(&snapshot), text(&key));
+        founded.json(0, &["snapshot", "save", snapshot]).await;
+        founded.hosts[0].kill();
+
+        let host = &founded.hosts[0];
+        std::fs::remove_dir_all(host.directory()).expect("removed");
+        let again = ["fleet", "init", "--from-snapshot", snapshot, "--recovery-key", key];
+        let place = ["--dir", text(host.directory()), "--listen", host.address()];
+        let again = [&again[..], &place].concat();
+        let both = host.run(&[&again[..], &["--policy", "default"]].concat()).await;
+        assert_eq!(both.exit, 2, "{}", both.stderr);
+        let _ = host.run(&again).await.success();
+        founded.hosts[0].start();
+        founded.serves().await;
+        founded.json(0, &["snapshot", "restore", snapshot, "--recovery-key", key]).await;
+        assert_eq!(founded.json(0, &["policy", "show"]).await["in_force"], before);
+    }
 }

@@ -118,8 +118,14 @@ impl Host {
 
     /// Starts its coordinator by its config file.
     pub fn start(&mut self) {
+        self.start_with(Vec::new());
+    }
+
+    /// The same, with more in its environment.
+    pub fn start_with(&mut self, environment: Vec<(&str, String)>) {
         let config = self.directory.join("coordinator.toml");
         let mut command = self.command(&["--log", "json", "--log-level", "info"]);
+        command.envs(environment);
         command.args(["coordinator", "run", "--stop-with-stdin", "--config"]).arg(config);
         self.start_by(command);
     }

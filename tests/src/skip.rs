@@ -50,9 +50,12 @@ pub fn conditions() -> [Result<(), String>; 11] {
         Net::make(1).map(drop).ok_or_else(|| {
             "hosts_three_*: network namespaces are not permitted to this user".to_owned()
         }),
-        faketime()
-            .map(drop)
-            .map_err(|why| format!("erasure_waits_*, compatibility_a_released_fleet_keeps_*, kubernetes_points_too_old_*: {why}")),
+        faketime().map(drop).map_err(|why| {
+            format!(
+                "erasure_waits_*, compatibility_a_released_fleet_keeps_*, \
+                 retention_a_new_fleet_*, kubernetes_points_too_old_*: {why}"
+            )
+        }),
         restic().map_err(|why| format!("retention_keeps_what_real_restic_keeps: {why}")),
         systemd_analyze().map_err(|why| format!("units_are_accepted_*: {why}")),
         crate::prometheus::available().map_err(|why| format!("alerts_*: {why}")),
