@@ -36,12 +36,25 @@ struct View {
     diff: Option<VerdictsView>,
 }
 
+/// What is to be set. A selector's spelling would make one label that no policy names.
+fn label(text: &str) -> Result<(String, String)> {
+    let (key, value) = super::label(text).map_err(|why| CliError::usage(why + ", or KEY-"))?;
+    let is_one = |part: &str| part.matches('=').count() == 1 || part.trim().ends_with('-');
+    let remedy = match value.split_once(',') {
+        _ if value.starts_with('=') => "write KEY=VALUE with one `=`",
+        Some(_) if text.split(',').all(is_one) => "put spaces between labels, not commas",
+        _ => return Ok((key, value)),
+    };
+    let what = format!("{text:?} would give {} the value {value:?}", plain(&key));
+    Err(CliError::usage(what).with_remedy(remedy))
+}
+
 pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
     let (mut set, mut remove) = (Vec::new(), Vec::new());
     for text in &arguments.labels {
         match text.trim().strip_suffix('-').filter(|key| !key.is_empty() && !key.contains('=')) {
             Some(key) => remove.push(key.to_owned()),
-            None => set.push(super::label(text).map_err(|why| CliError::usage(why + ", or KEY-"))?),
+            None => set.push(label(text)?),
         }
     }
     let set = super::labels(set)?.into_iter().collect();
@@ -69,4 +82,19 @@ pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
         let what = format!("{} with {}", plain(&view.cluster), labels_text(&view.labels));
         diff + &view.change.describe(&what, zone)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::label;
+
+    #[test]
+    fn labels_spelt_as_a_selector_are_refused_and_other_values_stay_text() {
+        for text in ["env=prod,tier=gold", "env=prod, tier=gold", "env=prod,tier-", "env==prod"] {
+            assert!(label(text).is_err(), "{text}");
+        }
+        for value in ["Berlin, Mitte", "cn=ops,ou=it", "YQ==", ""] {
+            assert_eq!(label(&format!("of={value}")).unwrap().1, value);
+        }
+    }
 }
