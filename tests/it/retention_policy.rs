@@ -237,3 +237,17 @@ async fn retention_a_fleet_founded_again_has_the_policy_of_its_snapshot_or_none(
         assert_eq!(founded.json(0, &["policy", "show"]).await["in_force"], before);
     }
 }
+
+#[tokio::test]
+async fn retention_a_file_named_default_is_not_passed_over_for_the_default() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let check = async |file: &str| {
+        let mut command = Cli::alone().command(&["policy", "check", "--offline", file]);
+        command.current_dir(directory.path());
+        Cli::finish(command).await
+    };
+    assert_eq!(check("default").await.success().json()["policies"], 1);
+    std::fs::write(directory.path().join("default"), FLEET).expect("written");
+    check("default").await.assert_refused("either", Code::InvalidArgument, &["./default"]);
+    assert_eq!(check("./default").await.success().json()["policies"], 2);
+}

@@ -14,7 +14,14 @@ use crate::error::{CliError, Result};
 /// The file as it is sent, and what it says.
 pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let text = if path.as_os_str() == "default" { DEFAULT.to_owned() } else { text(path)? };
+    let text = match path.as_os_str() == "default" {
+        true if path.is_file() => {
+            let what = "`default` is the default policy, and a file here has that name too";
+            return Err(CliError::usage(what).with_remedy("write ./default, or rename the file"));
+        }
+        true => DEFAULT.to_owned(),
+        false => text(path)?,
+    };
     let file = PolicyFile::parse(&name, &text)?;
     Ok((v1::PolicyFile { name, text }, file))
 }
