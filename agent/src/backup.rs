@@ -120,7 +120,7 @@ pub enum BackupError {
     #[error("{0}")]
     Held(String),
     /// Somebody changed the store secret while a backup was made.
-    #[error("strongroom-store-secret was changed during the backup: nothing was committed")]
+    #[error("the KEK was changed during the backup: nothing was committed")]
     KekChanged,
     /// The fleet's answer makes no sense.
     #[error("the fleet's answer lacks {0}")]

@@ -18,9 +18,9 @@ proto_types::finding_kinds! {
         "if the coordinators were not put back to an older state on purpose, compare what each of them answers (an \
          operator.toml can name one alone); `strongroom finding clear` when it is explained";
     /// An agent cannot open the points before with the keys that it has, and began anew with a full backup.
-    /// Older points open with a copy of the old store secret, or with the recovery key.
+    /// Older points open with a copy of the old KEK, or with the recovery key.
     KEY_LINEAGE_BEGUN = "key-lineage-begun", Critical, ByPerson,
-        "if you have the old strongroom-store-secret, keep it with the date; prove that the recovery key opens an older \
+        "if you have the old KEK (kek.key), keep it with the date; prove that the recovery key opens an older \
          point (`strongroom key verify`), then `strongroom finding clear`";
     /// The newest proved point of a cluster is older than two days, or than `stale_after_hours` of its
     /// agent. Newer points may be there, and none of them is proved complete, or was made by reading every source.
@@ -32,16 +32,16 @@ proto_types::finding_kinds! {
     BACKUPS_NOT_SCHEDULED = "backups-not-scheduled", Warning, ByItself,
         "add [backups] with schedule = \"30 2 * * *\" to agent.toml and start the agent again; schedule = \"never\" where \
          something else calls `strongroom backup now`";
-    /// A cluster's store secret was missing, and its agent made a new one. It opens every point from now
+    /// A cluster's KEK was missing, and its agent made a new one. It opens every point from now
     /// on, and older ones by way of the newest.
     STORE_SECRET_CREATED = "store-secret-created", Warning, ByPerson,
-        "keep a copy of strongroom-store-secret (kek.key) outside the cluster, then `strongroom finding clear`";
-    /// A cluster's store secret was cut short or damaged, and its agent made a new one. What was there is
+        "keep a copy of the KEK (kek.key) outside the cluster, then `strongroom finding clear`";
+    /// A cluster's KEK was cut short or damaged, and its agent made a new one. What was there is
     /// kept as `kek.unusable.N`.
     STORE_SECRET_REPLACED = "store-secret-replaced", Warning, ByPerson,
-        "keep a copy of strongroom-store-secret (kek.key) outside the cluster, look at the disk that it was on, then \
+        "keep a copy of the KEK (kek.key) outside the cluster, look at the disk that it was on, then \
          `strongroom finding clear`";
-    /// Somebody else than its agent changed a cluster's store secret. The new one is used from now on.
+    /// Somebody else than its agent changed a cluster's KEK. The new one is used from now on.
     STORE_SECRET_CHANGED = "store-secret-changed", Warning, ByPerson,
         "if nobody here changed it, find out who did; keep a copy of the new one, then `strongroom finding clear`";
     /// A cluster's `signing.key` was missing, and its agent took it out of the newest point again.

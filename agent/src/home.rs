@@ -85,7 +85,7 @@ pub enum HomeError {
         path: PathBuf,
     },
     /// The Secret that holds the store secret cannot be read or written.
-    #[error("the store secret in the Secret {name}: {source}")]
+    #[error("the KEK in the Secret {name}: {source}")]
     StoreSecret {
         /// Namespace and name.
         name: String,

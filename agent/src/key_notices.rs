@@ -66,21 +66,21 @@ impl Notice {
     pub(crate) fn finding(self) -> v1::Finding {
         let message = match self {
             Self::Created => {
-                "strongroom-store-secret was missing: the agent made a new one, which opens every \
+                "the KEK (kek.key) was missing: the agent made a new one, which opens every \
                  point from now on"
             }
             Self::Replaced => {
-                "strongroom-store-secret was too short or damaged: the agent made a new one, which \
+                "the KEK (kek.key) was too short or damaged: the agent made a new one, which \
                  opens every point from now on; what was there is kept as kek.unusable"
             }
             Self::ByHand => {
-                "strongroom-store-secret was changed by somebody else than the agent: it is used from \
+                "the KEK (kek.key) was changed by somebody else than the agent: it is used from \
                  now on"
             }
             Self::LineageBegun => {
-                "the agent cannot open the points before: their store secret is unknown to it, or the fleet \
+                "the agent cannot open the points before: their KEK is unknown to it, or the fleet \
                  came back without their files; it began a new lineage with a full backup; older points open \
-                 with a copy of the old secret or with the recovery key only"
+                 with a copy of the old KEK or with the recovery key only"
             }
             Self::SigningKeyFound => {
                 "signing.key was missing: the agent took it out of the newest key bundle again"

@@ -215,7 +215,7 @@ impl OpenedPoint {
             (None, Opener::Recovery(_)) => Origin::Unproven(signer.fingerprint()),
         };
         // Anybody can seal to a public key: what is not proven may not become the measure.
-        if origin == Origin::Proven && store.offered_as() == Offered::Newest {
+        if origin == Origin::Proven && store.offered_as() != Offered::Exactly {
             heads.observe(info.fleet, info.cluster, &info.cluster_name, offered);
         }
         let newer_seen = seen.map(|seen| seen.sequence).filter(|seen| *seen > info.sequence);

@@ -185,7 +185,7 @@ async fn open_home(
     env: &Env,
     shutdown: &CancellationToken,
 ) -> Result<Option<Home>, AgentError> {
-    let waits = Waits::new("store secret", env.clock.clone());
+    let waits = Waits::new("KEK", env.clock.clone());
     let mut delays = pauses(SESSION_DELAY_MIN, SESSION_DELAY_MAX);
     loop {
         let secret = config.store_secret.as_ref();

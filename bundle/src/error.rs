@@ -211,10 +211,7 @@ pub enum OpenError {
     #[error("the key bundle does not hold secret {0}: use the key bundle of the same point")]
     MissingSecret(BlobId),
     /// The KEK does not open the wraps.
-    #[error(
-        "the KEK is not the one these keys are wrapped under (generation {0}): use the cluster's \
-         strongroom-store-secret of that time, or the recovery key"
-    )]
+    #[error("the KEK is not the one these keys are wrapped under (generation {0})")]
     WrongKek(Generation),
     /// The recovery key is another one.
     #[error("the backup is sealed to recovery key {expected}, this one is {found}")]

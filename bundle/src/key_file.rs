@@ -39,7 +39,7 @@ pub enum KeyFileError {
         part: &'static str,
     },
     /// A key file, but of another key.
-    #[error("this file holds another kind of key ({found}), not the {what} ({expected})")]
+    #[error("this file holds another kind of key ({found}), not the {what}")]
     WrongKind {
         /// The key, as people call it.
         what: &'static str,

@@ -22,7 +22,7 @@ const HPKE_INFO: &[u8] = b"strongroom recovery hpke v1";
 const SIGNING_INFO: &[u8] = b"strongroom recovery signing v1";
 
 const KEK_FILE: KeyFileKind = KeyFileKind {
-    what: "store secret (strongroom-store-secret)",
+    what: "KEK (kek.key)",
     kind: KEK_KIND,
     comment: &[
         "strongroom store secret (KEK): opens the backups of one cluster.",

@@ -9,11 +9,12 @@ use clap::error::ErrorKind;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use crate::error::CliError;
+use crate::takes::{self, Given};
 use crate::verbs::{
-    agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key, neuvector,
-    node, operator, pending, restore, snapshot, source, status, vault,
+    about, agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key,
+    neuvector, node, operator, pending, restore, snapshot, source, status, vault,
 };
-use crate::{dev, exit_codes};
+use crate::{dev, exit_codes, output};
 
 /// Keeps the configuration of Kubernetes clusters, and the keys that open it, sealed on three or more coordinators.
 #[derive(Debug, Parser)]
@@ -22,8 +23,7 @@ use crate::{dev, exit_codes};
     version,
     after_help = exit_codes::HELP,
     subcommand_required = true,
-    arg_required_else_help = true,
-    disable_help_subcommand = true
+    arg_required_else_help = true
 )]
 pub struct Cli {
     /// What is common to all verbs.
@@ -32,6 +32,9 @@ pub struct Cli {
     /// The verb.
     #[command(subcommand)]
     pub command: Command,
+    /// What its options were given, for advice when it fails.
+    #[arg(skip)]
+    pub(crate) given: Vec<Given>,
 }
 
 /// Where the help of each verb has them: below its own.
@@ -168,6 +171,12 @@ pub enum Command {
     Node(node::Verb),
     /// Run a fleet of three and an agent on this machine and tell the product's story
     Dev(dev::DevArgs),
+    /// Print the script by which a shell completes verbs, options, clusters and points
+    Completion(about::CompletionArgs),
+    /// Write the manual pages
+    Manual(about::ManualArgs),
+    /// Print the version of this program
+    Version,
 }
 
 /// What reading the command line ended with.
@@ -180,6 +189,11 @@ pub enum Parsed {
     Refused(CliError, Format),
 }
 
+/// The verbs, with help that fits a terminal; into a pipe no line is broken.
+fn command() -> clap::Command {
+    Cli::command().term_width(output::columns().map_or(0, usize::from))
+}
+
 /// Reads a command line, program name first.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Parsed {
     let home = std::env::var("HOME").unwrap_or_default();
@@ -190,7 +204,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Parsed {
         Err(error) if !error.use_stderr() => Parsed::Print(error.render().to_string()),
         // A variable counts as an argument, and what says nothing else gets the same help as without it.
         Err(error) if error.kind() == ErrorKind::MissingSubcommand => {
-            let mut command = without_empty_variables(Cli::command(), &|_| true);
+            let mut command = without_empty_variables(command(), &|_| true);
             let without = command.try_get_matches_from_mut(&arguments).err();
             refused(without.as_ref().unwrap_or(&error), &arguments)
         }
@@ -199,7 +213,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Parsed {
 }
 
 /// What a shell makes of `~/`, which it does not see in `--to=~/restored`, nor in quotes.
-fn at_home(argument: OsString, home: &str) -> OsString {
+pub(crate) fn at_home(argument: OsString, home: &str) -> OsString {
     let text = argument.to_str().filter(|_| !home.is_empty()).unwrap_or_default();
     let start = match text.find('=') {
         Some(end) if text.starts_with("--") => end + 1,
@@ -227,7 +241,7 @@ fn without_empty_variables(
 
 fn read(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error> {
     let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
-    let mut command = without_empty_variables(Cli::command(), &is_empty);
+    let mut command = without_empty_variables(command(), &is_empty);
     let matches = command.try_get_matches_from_mut(arguments)?;
     if let Some(("restore", given)) = matches.subcommand()
         && let Some((one, other)) = restore::targets::contradiction(given)
@@ -235,7 +249,7 @@ fn read(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error> {
         let words = format!("the argument '--{one}' cannot be used with '--{other}'");
         return Err(command.error(ErrorKind::ArgumentConflict, words.replace('_', "-")));
     }
-    Cli::from_arg_matches(&matches)
+    Ok(Cli { given: takes::given(&command, &matches), ..Cli::from_arg_matches(&matches)? })
 }
 
 fn refused(error: &clap::Error, arguments: &[OsString]) -> Parsed {

@@ -33,6 +33,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
         };
         CliError::new(Code::InvalidConfig, format!("{place}: {message}"))
             .with_remedy(remedy(&message))
+            .with_key_meant()
     })
 }
 

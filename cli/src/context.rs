@@ -97,6 +97,20 @@ impl Context {
         *self.used.lock().unwrap_or_else(PoisonError::into_inner) = used;
     }
 
+    /// The client by which the verb has asked the fleet, if it has.
+    pub(crate) fn client(&self) -> Option<Arc<FleetClient>> {
+        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        used.as_ref().map(|used| used.client.clone())
+    }
+
+    /// Has people told this if they interrupt the verb from now on.
+    ///
+    /// # Errors
+    /// When the process cannot listen for signals.
+    pub(crate) fn if_interrupted(&self, words: &'static str) -> Result<()> {
+        self.readers.say(self.screen, words)
+    }
+
     /// Trusts from now on whom the fleet's certificate authority leads to, if another one followed; and
     /// says whether the certificate that was used is of an older one.
     ///

@@ -19,6 +19,9 @@ use crate::args::Format;
 /// Result of a verb.
 pub type Result<T> = std::result::Result<T, CliError>;
 
+const SCRUB: &str =
+    "`strongroom node scrub` finds damaged copies and repairs them from the other coordinators";
+
 /// What ends a verb before its end.
 #[derive(Debug)]
 pub struct CliError {
@@ -77,13 +80,38 @@ impl CliError {
 
     /// The same error with advice for damage that was found among what the coordinators hold. No other
     /// file is mended by them.
-    fn found_in_fleet(self) -> Self {
+    fn found_in_fleet(mut self) -> Self {
         match self.code {
-            Code::Damaged | Code::DigestMismatch => self.with_remedy(
-                "`strongroom node scrub` finds damaged copies and repairs them from the other \
-                 coordinators",
-            ),
+            Code::Damaged | Code::DigestMismatch => self.with_remedy(SCRUB),
+            // Coordinators tell programs, which have no line for it, what the usual advice says.
+            Code::ClusterNotFound | Code::PointNotFound => {
+                let lists = [" `strongroom cluster list`", " `strongroom backup list`"];
+                if let Some(at) = lists.iter().find_map(|list| self.message.find(list))
+                    && self.message[..at].ends_with([';', ':'])
+                {
+                    self.message.truncate(at - 1);
+                }
+                self
+            }
             _ => self,
+        }
+    }
+
+    /// The same error where it turns out that the damage is in a file of this machine.
+    pub(crate) fn found_in_file(mut self) -> Self {
+        let instead = "use another copy of the file, or an older one";
+        self.remedy = self.remedy.map(|remedy| remedy.replace(SCRUB, instead));
+        self
+    }
+
+    /// The same error with the key that was probably meant, where it says that a config has an unknown one.
+    pub(crate) fn with_key_meant(self) -> Self {
+        let Some((_, said)) = self.message.split_once("unknown field ") else { return self };
+        let mut quoted = said.split('`').skip(1).step_by(2);
+        let meant = quoted.next().and_then(|key| agent::meant(key, quoted));
+        match meant.map(|meant| format!("did you mean `{meant}`?")) {
+            Some(remedy) => self.with_remedy(remedy),
+            None => self,
         }
     }
 
@@ -191,8 +219,13 @@ from_errors!(
     agent::export::ExportError,
     agent::heads::HeadsError,
     agent::home::HomeError,
-    coordinator::config::ConfigError,
 );
+
+impl From<coordinator::config::ConfigError> for CliError {
+    fn from(error: coordinator::config::ConfigError) -> Self {
+        Self::new(error.code(), chain(&error)).with_key_meant()
+    }
+}
 
 impl From<agent::kubernetes::ApiFailure> for CliError {
     fn from(error: agent::kubernetes::ApiFailure) -> Self {

@@ -2,7 +2,9 @@
 //! it prints and its exit codes are in `docs/commands.md`, its files in `docs/configuration.md`.
 //! The work itself is in the packages it calls; here is only what stands between them and a person.
 
+mod advice;
 pub mod args;
+pub mod completion;
 pub mod config_file;
 pub mod context;
 pub mod coordinator_files;
@@ -13,6 +15,7 @@ pub mod enrolling;
 pub mod environment;
 pub mod error;
 pub mod exit_codes;
+mod file_kind;
 pub mod finding_kinds;
 pub mod founding;
 pub mod handles;
@@ -21,6 +24,7 @@ pub mod joining;
 pub mod key_files;
 mod label_choice;
 pub mod log_file;
+mod names;
 mod offline_store;
 pub mod operator;
 pub mod operator_files;
@@ -35,6 +39,7 @@ mod share_entry;
 pub mod signals;
 pub mod size;
 pub mod staging;
+mod takes;
 pub mod telemetry;
 pub mod unit;
 pub mod verbs;
@@ -50,10 +55,14 @@ use futures::future::LocalBoxFuture;
 ///
 /// # Errors
 /// Whatever kept it from being done, ready to be printed.
-pub fn run(cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
+pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
     // Boxed, so that all of it is compiled here, and not once more with `main`.
     Box::pin(async move {
-        let done = verb(cli, context).await;
+        let given = std::mem::take(&mut cli.given);
+        let done = match verb(cli, context).await {
+            Err(error) => Err(advice::follow(error, &given, context).await),
+            done => done,
+        };
         // An operator's certificate renews itself when it is used.
         context.renew_if_due(done.is_ok()).await;
         done
@@ -84,6 +93,9 @@ async fn verb(cli: Cli, context: &Context) -> Result<()> {
         Command::Audit(verb) => verbs::audit::run(verb, context).await,
         Command::Node(verb) => verbs::node::run(verb, context).await,
         Command::Dev(arguments) => dev::run(arguments, context).await,
+        Command::Completion(arguments) => verbs::about::completion(&arguments, context),
+        Command::Manual(arguments) => verbs::about::manual(&arguments, context),
+        Command::Version => verbs::about::version(context),
     }
 }
 

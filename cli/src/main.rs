@@ -18,6 +18,11 @@ use proto_types::Code;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if let Some(answer) = cli::completion::answer() {
+        // A shell that has stopped listening wants no word of that.
+        let _ = std::io::stdout().write_all(&answer).and_then(|()| std::io::stdout().flush());
+        return ExitCode::SUCCESS;
+    }
     match args::parse(std::env::args_os()) {
         Parsed::Print(text) => end(Screen::of_process(Format::Table).text(&text), Format::Table),
         Parsed::Refused(error, format) => end(Err(error), format),

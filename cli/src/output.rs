@@ -1,6 +1,8 @@
 //! Where verbs print: tables or JSON on standard output, progress bars on standard error and only
 //! on a terminal. A reader that goes away ends the verb quietly.
 
+mod fit;
+
 pub use proto_types::count;
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Write};
@@ -176,37 +178,52 @@ impl Screen {
 
 /// A table with a head and without lines, as `kubectl` prints them.
 pub struct Rows {
-    table: Table,
+    /// The head, then the rows.
+    cells: Vec<Vec<String>>,
 }
 
 impl Rows {
     /// An empty table with these column names.
     #[must_use]
     pub fn new(head: &[&str]) -> Self {
-        let mut table = Table::new();
-        table.load_style(presets::NOTHING);
-        // Never wrapped: people grep and copy these lines.
-        table.set_content_arrangement(ContentArrangement::Disabled);
-        table.set_header(head.iter().copied());
-        Self { table }
+        Self { cells: vec![head.iter().map(|name| (*name).to_owned()).collect()] }
     }
 
-    /// Adds a row. A cell is one line, whatever it was made of.
+    /// Adds a row. No cell has a line end of its own, whatever it was made of.
     pub fn push<S: ToString>(&mut self, cells: impl IntoIterator<Item = S>) {
-        self.table.add_row(cells.into_iter().map(|cell| plain(&cell.to_string())));
+        let mut row: Vec<String> = cells.into_iter().map(|cell| plain(&cell.to_string())).collect();
+        row.resize(self.cells[0].len(), String::new());
+        self.cells.push(row);
     }
 
     /// Whether there is no row.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.table.is_empty()
+        self.cells.len() == 1
     }
 
-    /// The table's text, each line trimmed, with a newline at its end.
+    /// The table's text, each line trimmed, with a newline at its end. It fits a terminal; into a pipe or a file
+    /// each row is one line.
     #[must_use]
     pub fn render(&self) -> String {
-        lines(&self.table)
+        fit::table(&self.cells, columns().map(usize::from))
     }
+
+    /// The same with each row on one line, also on a terminal: for values that people copy.
+    #[must_use]
+    pub fn render_unbroken(&self) -> String {
+        fit::table(&self.cells, None)
+    }
+}
+
+/// How wide the terminal is that standard output goes to.
+pub(crate) fn columns() -> Option<u16> {
+    // Tests say the same in whatever terminal they run.
+    if cfg!(test) {
+        return None;
+    }
+    let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok()?;
+    Some(size.ws_col).filter(|columns| *columns > 0)
 }
 
 /// A label and a sentence, which goes on below its own beginning where this terminal ends.
@@ -218,8 +235,7 @@ pub fn labelled(label: &str, sentence: &str) -> String {
 /// Several of them, below each other.
 #[must_use]
 pub fn sheet(rows: &[(&str, &str)]) -> String {
-    let columns = rustix::termios::tcgetwinsize(std::io::stdout()).map(|size| size.ws_col);
-    wrapped(rows, columns.ok().filter(|columns| *columns > 0))
+    wrapped(rows, columns())
 }
 
 fn wrapped(rows: &[(&str, &str)], columns: Option<u16>) -> String {
@@ -290,7 +306,7 @@ mod tests {
         let mut rows = Rows::new(&["NAME", "POINTS"]);
         rows.push(["a\u{1b}[2J\nno findings", "1"]);
         assert_eq!(
-            rows.render(),
+            rows.render_unbroken(),
             "NAME                     POINTS\na\\u{1b}[2J\\nno findings  1\n"
         );
     }
@@ -302,7 +318,7 @@ mod tests {
         rows.push(["harbour", "12"]);
         rows.push(["a-much-longer-name", "3"]);
         assert_eq!(
-            rows.render(),
+            rows.render_unbroken(),
             "NAME                POINTS\nharbour             12\na-much-longer-name  3\n"
         );
     }

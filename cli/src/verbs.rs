@@ -1,6 +1,7 @@
 //! The operator's verbs, one file per group. Each holds its arguments, what it asks the other
 //! packages to do, and what it prints.
 
+pub mod about;
 pub mod agent;
 mod archive;
 pub mod audit;

@@ -26,6 +26,15 @@ pub(crate) fn time(millis: u64) -> String {
     when::rfc3339(LogTime::from_millis(millis))
 }
 
+/// A moment that a view has for programs, as tables have it.
+pub(crate) fn local(time: &str, zone: &jiff::tz::TimeZone) -> String {
+    let millis = time.parse::<jiff::Timestamp>().ok().map(|time| time.as_millisecond());
+    match millis.and_then(|millis| u64::try_from(millis).ok()) {
+        Some(millis) => when::local(LogTime::from_millis(millis), zone),
+        None => time.to_owned(),
+    }
+}
+
 fn size(bytes: u64) -> String {
     ByteCount::new(bytes).to_string()
 }

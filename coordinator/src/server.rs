@@ -397,7 +397,10 @@ fn serve_metrics(listen: &str) -> Result<SocketAddr, ApiError> {
     telemetry::install(address).map_err(|error| {
         ApiError::new(
             Code::AddressInUse,
-            format!("cannot serve metrics on {listen}: {error}; choose another metrics_listen"),
+            format!(
+                "cannot serve metrics on {listen}: {error}; unless this coordinator runs already, \
+                 choose another metrics_listen"
+            ),
         )
     })?;
     Ok(address)
@@ -408,7 +411,7 @@ fn bind(listen: &str, error: &std::io::Error) -> ApiError {
         ApiError::new(
             Code::AddressInUse,
             format!(
-                "{listen} is in use by another program: stop it, or choose another address for \
+                "{listen} is in use by another program, or by this coordinator if it runs already: stop that, or choose another address for \
                  `listen` here and in the members lists"
             ),
         )

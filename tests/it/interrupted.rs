@@ -13,7 +13,8 @@ use crate::enroll::text;
 
 /// Starts a restore and signals it when the first files are there.
 async fn restore_and_signal(mut command: Command, to: &Path, signal: Signal) -> ExitStatus {
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let said = std::fs::File::create(to.with_extension("said")).expect("made");
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(said);
     let mut child: Child = command.spawn().expect("it starts");
     let has_begun =
         || std::fs::read_dir(to.join("many")).is_ok_and(|mut files| files.next().is_some());
@@ -40,7 +41,7 @@ async fn an_interrupted_restore_gives_its_point_back_and_ends_by_the_signal() {
     assert_eq!(reads("before").await, 0);
     let restore = |to: &Path| {
         let kek = agent.kek();
-        agent.cli.command(&[
+        agent.cli.command_for_people(&[
             "restore",
             "--cluster",
             "harbour",
@@ -53,6 +54,8 @@ async fn an_interrupted_restore_gives_its_point_back_and_ends_by_the_signal() {
 
     let to = fleet.scratch("targets").join("ended");
     let ended = restore_and_signal(restore(&to), &to, Signal::TERM).await;
+    let said = std::fs::read_to_string(to.with_extension("said")).expect("written");
+    assert!(said.contains("the same command goes on with what is missing"), "{said}");
     assert_eq!(ended.signal(), Some(Signal::TERM.as_raw()), "as shells expect: {ended}");
     assert_eq!(reads("after").await, 0, "nobody waits for it");
 

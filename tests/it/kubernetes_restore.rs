@@ -696,6 +696,11 @@ async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
     // Nobody ends what is being deleted: no controller runs.
     server.delete("/api/v1/namespaces/stuck/configmaps/inside").await;
     server.delete("/api/v1/namespaces/stuck").await;
+    let mut stuck = server.get("/api/v1/namespaces/stuck").await;
+    stuck["status"]["conditions"] = json!([
+        {"type": "NamespaceDeletionDiscoveryFailure", "status": "True", "message": "metrics is stale"},
+        {"type": "NamespaceContentRemaining", "status": "False", "message": "all is removed"}]);
+    server.ask("PUT", "/api/v1/namespaces/stuck/status", Some(&stuck)).await.expect("its status");
     let policies = "/apis/admissionregistration.k8s.io/v1";
     let policy = json!({"metadata": {"name": "no-denied"}, "spec": {"failurePolicy": "Fail",
         "matchConstraints": {"resourceRules": [{"apiGroups": [""], "apiVersions": ["v1"],
@@ -723,7 +728,7 @@ async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
         ("core/ConfigMap/shop/child", "created", ""),
         ("core/ConfigMap/shop/denied", "failed", "not for this cluster"),
         ("core/ConfigMap/shop/fixed", "failed", "--on-conflict recreate"),
-        ("core/Namespace/stuck", "failed", "it is being deleted"),
+        ("core/Namespace/stuck", "failed", "let that end, then restore again (metrics is stale)"),
         ("core/ConfigMap/stuck/inside", "failed", "being terminated"),
     ] {
         assert_eq!(outcome(&report, path), expected, "{path}: {}", note(&report, path));

@@ -2,6 +2,7 @@
 //! harness is the library of this package. `tidy` needs no process.
 
 mod access;
+mod advice;
 mod agent_config;
 mod alerts;
 mod all_lost;
@@ -76,6 +77,7 @@ mod retention;
 mod retention_policy;
 mod retention_restic;
 mod schedule;
+mod shells;
 mod signals;
 mod simulation;
 mod snapshot;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tests::binary::{strongroom, workspace};
-use tests::skip::skip;
+use tests::skip::{shells, skip};
 
 /// What a command says on standard output and on standard error, when it goes well.
 fn run(command: &mut Command) -> (String, String) {
@@ -23,6 +23,18 @@ fn assert_holds(root: &Path, program: &str, files: &[&str]) {
     }
     let (version, _) = run(Command::new(root.join(program)).arg("--version"));
     assert!(version.starts_with("strongroom "), "{version}");
+}
+
+fn assert_pages_are_read(directory: &Path) {
+    for (page, words) in [
+        ("strongroom", ["strongroom-restore(1)", "  7  wrong or missing key"]),
+        ("strongroom-backup-hold", ["--until <TIME|MOMENT> <CLUSTER@NUMBER>", "COMMON OPTIONS"]),
+    ] {
+        let read = format!("zcat {page}.1.gz | groff -man -ww -Tascii -P-cbou -rLL=200n");
+        let (text, warnings) = run(Command::new("sh").args(["-c", &read]).current_dir(directory));
+        assert_eq!(warnings, "", "{page}");
+        assert!(words.iter().all(|words| text.contains(words)), "{text}");
+    }
 }
 
 #[test]
@@ -50,8 +62,14 @@ fn package_and_tarball_hold_the_program_its_units_and_its_user() {
         "deploy/systemd/strongroom.sysusers.conf",
         "deploy/systemd/strongroom-coordinator.service",
         "deploy/systemd/strongroom-agent.service",
+        "share/man/man1/strongroom.1.gz",
+        "share/zsh/site-functions/_strongroom",
     ];
     assert_holds(&from_tarball, "strongroom", &files);
+    match shells() {
+        Ok(()) => assert_pages_are_read(&from_tarball.join("share/man/man1")),
+        Err(why) => skip("package_*: of the manual pages", &why),
+    }
 
     let Some(package) = names.next() else {
         skip("package_*: of the .deb", said.trim());
@@ -64,6 +82,10 @@ fn package_and_tarball_hold_the_program_its_units_and_its_user() {
         "usr/lib/sysusers.d/strongroom.conf",
         "etc/needrestart/conf.d/strongroom.conf",
         "usr/share/doc/strongroom/copyright",
+        "usr/share/man/man1/strongroom-backup-show.1.gz",
+        "usr/share/bash-completion/completions/strongroom",
+        "usr/share/zsh/vendor-completions/_strongroom",
+        "usr/share/fish/vendor_completions.d/strongroom.fish",
         // Where an upgrade sends people.
         "usr/share/doc/strongroom/docs/operations/upgrade.md",
     ];

@@ -33,7 +33,7 @@ fn servers() -> Result<(), String> {
 }
 
 /// What some tests need beyond a Linux machine, each there or in words why not.
-pub fn conditions() -> [Result<(), String>; 11] {
+pub fn conditions() -> [Result<(), String>; 12] {
     let here = tempfile::tempdir().expect("a directory can be made");
     [
         kube_prometheus().map(drop).ok_or_else(|| {
@@ -57,6 +57,7 @@ pub fn conditions() -> [Result<(), String>; 11] {
             )
         }),
         restic().map_err(|why| format!("retention_keeps_what_real_restic_keeps: {why}")),
+        shells().map_err(|why| format!("shells_complete_*, package_*: {why}")),
         systemd_analyze().map_err(|why| format!("units_are_accepted_*: {why}")),
         crate::prometheus::available().map_err(|why| format!("alerts_*: {why}")),
         data("vault")
@@ -81,6 +82,17 @@ pub fn conditions() -> [Result<(), String>; 11] {
 pub fn restic() -> Result<(), String> {
     let ran = std::process::Command::new("restic").arg("version").output();
     ran.map(drop).map_err(|_| "install the package restic".to_owned())
+}
+
+/// Whether the shells are here that complete, and what reads manual pages.
+///
+/// # Errors
+/// In words why not.
+pub fn shells() -> Result<(), String> {
+    ["bash", "zsh", "fish", "groff"].into_iter().try_for_each(|program| {
+        let ran = std::process::Command::new(program).arg("--version").output();
+        ran.map(drop).map_err(|_| "install the packages zsh, fish and groff-base".to_owned())
+    })
 }
 
 /// The library that shows a program another time of day.

@@ -124,7 +124,7 @@ pub(super) fn forget_settings(command: &mut Command) {
 fn last_line(log: &Path) -> String {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text[text.len().saturating_sub(4096)..]).into_owned();
-    let line = text.lines().rfind(|line| !line.trim().is_empty());
+    let line = text.lines().rfind(|line| !line.trim().is_empty() && !line.starts_with("  help: "));
     line.unwrap_or("it logged nothing").to_owned()
 }
 

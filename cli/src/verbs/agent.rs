@@ -208,7 +208,9 @@ async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
             ),
         };
         format!(
-            "enrolled     {} of fleet {}\ncluster id   {}\nsigning key  {}\n\n{next}\n",
+            "enrolled     {} of fleet {}\ncluster id   {}\nsigning key  {}\n\n\
+             operators pin that key, each on their own machine, with\n  \
+             strongroom cluster pin {0} --fingerprint {3}\n\n{next}\n",
             shown::plain(&enrolled.cluster),
             shown::plain(&enrolled.fleet),
             enrolled.cluster_id,

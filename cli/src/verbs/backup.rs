@@ -11,7 +11,7 @@ mod offline;
 use std::path::PathBuf;
 
 use agent::export::write_export;
-use agent::point_store::PointSelector;
+use agent::point_store::{PointSelector, ProofInfo};
 use agent::shown;
 use clap::{Args, Subcommand};
 use proto::fleet_client::FleetClient;
@@ -69,12 +69,12 @@ pub struct ListArgs {
 /// Arguments of `backup export`.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// The point, as `backup list` prints it
+    /// The point, as `backup list` prints it; the same as without the option
     #[arg(
         long,
         value_name = "CLUSTER@NUMBER",
         value_parser = point_name,
-        required_unless_present = "offline",
+        required_unless_present_any = ["offline", "cluster"],
         conflicts_with = "cluster"
     )]
     pub point: Option<PointName>,
@@ -106,7 +106,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
         Verb::Diff(arguments) => diff::run(&arguments, context).await,
         Verb::History(arguments) => history::run(&arguments, context).await,
         Verb::Verify(arguments) => inspect::verify(&arguments, context).await,
-        Verb::Export(arguments) => export(&arguments, context).await,
+        Verb::Export(arguments) => export(arguments, context).await,
         Verb::Hold(arguments) => hold::hold(&arguments, context).await,
         Verb::Holds(arguments) => hold::list(&arguments, context).await,
     }
@@ -171,27 +171,38 @@ async fn listed(client: &FleetClient, cluster: &str, stale: bool, limit: u64) ->
     Ok(listed)
 }
 
-async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
-    if let Some(directory) = &arguments.offline {
-        return offline::export(directory, arguments, context).await;
+async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
+    if let Some(point) = arguments.choice.cluster.take_if(|name| name.contains('@')) {
+        if arguments.choice.at.is_some() || arguments.choice.all {
+            return Err(CliError::usage(format!(
+                "{point} is one point: --at and --all choose none"
+            ))
+            .with_remedy("name the cluster alone, or leave the option out"));
+        }
+        arguments.point = Some(point_name(&point).map_err(CliError::usage)?);
     }
-    let Some(point) = &arguments.point else {
-        return Err(CliError::usage("give the point with --point"));
+    if let Some(directory) = &arguments.offline {
+        return offline::export(directory, &arguments, context).await;
+    }
+    let (cluster, selector) = match (&arguments.point, &arguments.choice.cluster) {
+        (Some(point), _) => (&point.cluster, PointSelector::Sequence(point.sequence)),
+        (None, Some(cluster)) => (cluster, PointSelector::Newest),
+        (None, None) => return Err(CliError::usage("name the point, or its cluster")),
     };
-    let PointName { cluster, sequence } = point;
-    let selector = PointSelector::Sequence(*sequence);
     let found = in_fleet(context, cluster, selector, ReadPurpose::Export).await?;
+    let info = found.store.point();
+    let point = format!("{cluster}@{}", info.sequence);
+    for proof in info.proofs.iter().filter(|proof| proof.state != "proved") {
+        let ProofInfo { source, state, reason } = proof;
+        context.screen.note(&format!("warning: in {point} source {source} is {state}: {reason}"));
+    }
     let (bar, progress) = progress::shown(&context.screen);
     let written = write_export(&found.store, &arguments.out, &context.env, progress).await;
     found.store.end().await;
     bar.finish_and_clear();
     let written = written?;
-    let view = ExportView {
-        point: point.to_string(),
-        file: written.path,
-        bytes: written.bytes,
-        bundles: written.bundles,
-    };
+    let view =
+        ExportView { point, file: written.path, bytes: written.bytes, bundles: written.bundles };
     context.screen.show(&view, |view| {
         format!(
             "exported {} to {} ({}, {}, read back and verified)\n\

@@ -55,6 +55,8 @@ pub enum Verb {
     RotateDek(keys::RotateArgs),
     /// Say that a cluster's new signing key is its own, after the one before was lost (role admin)
     ApproveLineage(keys::ApproveArgs),
+    /// Note on this machine which key signs a cluster's points, so that their origin is proven
+    Pin(keys::PinArgs),
 }
 
 /// Arguments of `cluster register`.
@@ -121,12 +123,14 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
         Verb::RotateKek(arguments) => keys::rotate(&arguments, true, context).await,
         Verb::RotateDek(arguments) => keys::rotate(&arguments, false, context).await,
         Verb::ApproveLineage(arguments) => keys::approve(&arguments, context).await,
+        Verb::Pin(arguments) => keys::pin(&arguments, context).await,
     }
 }
 
 async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
     check_cluster_name(&arguments.name).map_err(|error| CliError::usage(error.to_string()))?;
     let signing_key: SigningPublicKey = key_files::signing_public(&arguments.signing_key)?;
+    label::warn(&arguments.labels, &context.screen);
     let labels = labels(arguments.labels)?;
     let (operator, client) = operator::connect(context)?;
     let mut heads = KnownHeads::load(&operator.pins)?;

@@ -356,7 +356,7 @@ impl Found {
         opened
     }
 
-    /// Opens the point and remembers its head, if it is the newest.
+    /// Opens the point and remembers it, if it is the newest, or that of a moment.
     pub(crate) async fn open(self, key: &PointKey, context: &Context) -> Result<OpenedPoint> {
         self.open_with_any(std::slice::from_ref(key), context).await
     }
@@ -431,22 +431,17 @@ impl TrustView {
         }
         if self.origin == "unproven" {
             screen.note(&format!(
-                "origin: unproven. No signing key of this cluster is pinned here; compare the \
-                 signer's fingerprint: {}",
+                "origin: unproven. No signing key of this cluster is pinned here (`strongroom \
+                 cluster pin`); compare the signer's fingerprint: {}",
                 self.signer
             ));
         }
-        if self.freshness == Some("unproven") {
-            screen.note(match self.newer_seen {
-                Some(_) => {
-                    "freshness: unproven, as always with an earlier --at: only the coordinators say \
-                     that there was no newer one at that moment"
-                }
-                None => {
-                    "freshness: unproven, as always where no point of this cluster was seen before: \
-                     only the coordinators say that there is no newer one"
-                }
-            });
+        // Who asks for an earlier moment knows that there are newer points.
+        if self.freshness == Some("unproven") && self.newer_seen.is_none() {
+            screen.note(
+                "freshness: unproven, as always where this machine knows no point of the cluster yet: \
+                 only the coordinators say that there is no newer one",
+            );
         }
     }
 }

@@ -241,7 +241,9 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     context.screen.show(&views, |views| {
         let mut rows = Rows::new(&["NAME", "ROLE", "STATE", "SINCE", "ENDS"]);
         for view in views {
-            let or_dash = |text: &Option<String>| text.clone().unwrap_or_else(|| "-".to_owned());
+            let or_dash = |time: &Option<String>| {
+                views::local(time.as_deref().unwrap_or("-"), context.now.time_zone())
+            };
             rows.push([
                 view.name.clone(),
                 if view.role.is_empty() { "-".to_owned() } else { view.role.clone() },

@@ -105,7 +105,7 @@ pub(crate) async fn request(
         })
         .await?;
     context.screen.show(&RequestedView { act: answer.act, copies }, |view| {
-        let copies = view.copies.as_deref().map(copy_rows).unwrap_or_default();
+        let copies = view.copies.as_deref().map(|of| copy_rows(of, context.now.time_zone())).unwrap_or_default();
         format!(
             "requested    act {}\nNothing is done yet: another admin says `strongroom pending approve \
              {}`, and then it waits.\n{copies}",
@@ -180,7 +180,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
                 act.cluster.clone().unwrap_or_else(dash),
                 act.requested_by.clone(),
                 act.approved_by.clone().unwrap_or_else(dash),
-                act.due.clone().unwrap_or_else(dash),
+                crate::views::local(act.due.as_deref().unwrap_or("-"), context.now.time_zone()),
             ]);
         }
         let hours = view.delay_ms / 3_600_000;

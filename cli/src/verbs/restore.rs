@@ -23,7 +23,7 @@ use agent::point_store::ProofInfo;
 use agent::restore::{
     Choice, Dangling, Plan, Policy, Request, RestoreError, Run, Target, Totals, check_policy,
 };
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 use serde::Serialize;
 
 use self::consul::ConsulArgs;
@@ -41,6 +41,7 @@ use crate::{progress, when};
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("which").args(["cluster", "point", "from"]).required(true).multiple(true)))]
 pub struct RestoreArgs {
     /// The cluster whose point is restored
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
@@ -53,7 +54,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "ID", conflicts_with = "from")]
     pub point: Option<String>,
     /// An exported file instead of the fleet; no coordinator is asked
-    #[arg(long, value_name = "FILE", required_unless_present_any = ["cluster", "point"])]
+    #[arg(long, value_name = "FILE")]
     pub from: Option<PathBuf>,
     /// Restore what is whole of a damaged file, and name what is not
     #[arg(long)]
@@ -249,6 +250,9 @@ impl Way<'_> {
         }
         let looks_only = arguments.dry_run || arguments.diff;
         let asked = Asked { looks_only, on_conflict: request.on_conflict };
+        if !looks_only {
+            context.if_interrupted("interrupted: the same command goes on with what is missing")?;
+        }
         let told = self.carry_out(opened, &mut plan).await?;
         let totals = Totals::of(plan.parts().flat_map(|part| part.planned()));
         idle(opened, totals.is_same(), context);

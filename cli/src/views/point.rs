@@ -354,7 +354,7 @@ pub fn times_apart(taken: LogTime, committed: LogTime) -> Option<String> {
 #[must_use]
 pub fn point_rows(points: &[PointView], zone: &TimeZone, now: LogTime) -> String {
     let mut rows =
-        Rows::new(&["POINT", "COMMITTED", "AGE", "FORM", "ITEMS", "SIZE", "ADDED", "PROOF"]);
+        Rows::new(&["POINT", "COMMITTED", "AGE", "MANIFEST", "ITEMS", "SIZE", "ADDED", "PROOF"]);
     for point in points {
         let committed = LogTime::from_millis(point.committed_ms);
         rows.push([

@@ -38,7 +38,7 @@ fn config_errors_name_file_line_key_and_remedy() {
         (coordinator("node_id = 1\n"), &["coordinator.toml", "name", "add it"]),
         (
             operator(&OPERATOR.replace("ca =", "caa =")),
-            &["operator.toml line 3", "caa", "correct its name"],
+            &["operator.toml line 3", "caa", "did you mean `ca`?"],
         ),
         (operator("[tls]\n"), &["operator.toml", "missing field", "add the key"]),
         (

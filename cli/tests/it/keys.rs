@@ -77,8 +77,8 @@ fn a_signing_key_is_taken_as_digits_or_file_and_nothing_else() {
         |key: &str| run_in(directory.path(), ["cluster", "register", "a", "--signing-key", key]);
     for (key, code, said) in [
         ("12ab", 2, "neither 64 hexadecimal digits nor a file"),
-        ("garbage", 6, "garbage: the signing key is damaged"),
-        ("keys/recovery.key", 7, "this file holds another kind of key"),
+        ("garbage", 7, "garbage is some other text, not a signing key"),
+        ("keys/recovery.key", 7, "is a whole recovery key, not a signing key"),
         // A good key gets as far as the operator's config, which is missing here.
         ("agent/signing.key", 2, "it is not known where operator.toml is"),
         (&"ab".repeat(32), 2, "it is not known where operator.toml is"),

@@ -9,6 +9,7 @@ mod shape;
 mod shares;
 mod terminal;
 mod verbs;
+mod wrong_files;
 
 use std::ffi::OsStr;
 use std::path::Path;

@@ -65,6 +65,7 @@ fn usage_errors_end_with_2_and_one_sentence() {
         (&["backup", "now"], "the following required arguments were not provided"),
         (&["cluster", "register", "UPPER", "--signing-key", "x"], "is not a cluster name"),
         (&["cluster", "register", "a", "--signing-key", "x", "--label", "k"], "is not a label"),
+        (&["restore", "--to", "x", "--kek", "k"], "--cluster <NAME>|--point <ID>|--from <FILE>"),
         (&["finding", "clear"], "the following required arguments were not provided: --kind"),
         (&["finding", "clear", "--kind", "a", "--cluster", "b", "--node", "1"], "cannot be used"),
         (&["dev", "--once"], "the following required arguments were not provided"),
@@ -104,4 +105,20 @@ fn a_reader_that_goes_away_is_no_error() {
         .unwrap();
     assert_eq!(ran.status.code(), Some(0));
     assert_eq!(String::from_utf8_lossy(&ran.stderr), "");
+}
+
+#[test]
+fn help_and_version_are_verbs_too() {
+    for verb in [&[][..], &["restore"], &["backup", "show"], &["fleet", "authority"]] {
+        let (by_verb, by_option) =
+            (run([&["help"], verb].concat()), run([verb, &["--help"]].concat()));
+        assert_eq!((by_verb.code, &by_verb.stdout), (0, &by_option.stdout), "{verb:?}");
+        let (own, common) = by_verb.stdout.split_once("\nCommon options:\n").unwrap();
+        assert!(common.contains("--operator-dir") && !own.contains("--log-level"), "{verb:?}");
+    }
+    assert_eq!(run(["help", "frobnicate"]).code, 2);
+    assert_eq!(run(["version"]).stdout, run(["--version"]).stdout);
+    let version: serde_json::Value =
+        serde_json::from_str(&run(["version", "--output", "json"]).stdout).unwrap();
+    assert_eq!(version["version"], env!("CARGO_PKG_VERSION"));
 }

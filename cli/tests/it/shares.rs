@@ -262,7 +262,13 @@ fn shares_that_are_wrong_each_have_their_own_error() {
         ),
         ("empty", vec!["empty"], 7, "KEY_MISSING", vec!["empty: the share is missing".into()]),
         ("absent", vec!["absent"], 7, "KEY_MISSING", vec!["no key file absent".into()]),
-        ("the whole key", vec!["whole"], 7, "WRONG_KEY", vec!["whole: this is no share".into()]),
+        (
+            "the whole key",
+            vec!["whole"],
+            7,
+            "WRONG_KEY",
+            vec!["whole is a whole recovery key, not a share".into()],
+        ),
         (
             "right checksums, another key",
             vec!["share-1", "share-2", "forged"],
@@ -388,7 +394,7 @@ fn key_attest_checks_one_share_alone() {
         ("forged", "recovery.pub", "DAMAGED", "forged: share 2 of set"),
         ("short", "recovery.pub", "KEY_TOO_SHORT", "short: the share is cut short"),
         ("share-1", "recovery-v1.pub", "KEY_MISSING", "this recovery.pub records no shares"),
-        ("share-1", "share-2", "WRONG_KEY", "share-2: this file holds another kind of key"),
+        ("share-1", "share-2", "WRONG_KEY", "share-2 is a share of a recovery key, not a public"),
         ("share-1", "absent", "KEY_MISSING", "absent"),
     ] {
         let ran = attest(file, public);
@@ -444,7 +450,7 @@ fn key_verify_opens_an_export_or_a_key_bundle_and_writes_nothing() {
             "INVALID_ARGUMENT",
             "no key bundle",
         ),
-        (&others, &["--file", "share-1"], "DAMAGED", "share-1 is no strongroom export"),
+        (&others, &["--file", "share-1"], "INVALID_ARGUMENT", "not an exported point"),
         (&others, &["--file", "point.srx"], "WRONG_KEY", "sealed to recovery key"),
         (&others, &["--file", "absent"], "LOCAL_IO", "absent"),
     ] {

@@ -120,3 +120,23 @@ fn vault_unseal_keys_typed_on_a_terminal_are_not_shown_and_slips_are_asked_again
     assert!(terminal.child.wait().unwrap().success());
     assert!(keys.iter().all(|key| !shown.contains(&key[..16])), "{shown}");
 }
+
+#[test]
+fn tables_and_help_fit_the_terminal_and_are_whole_lines_in_a_pipe() {
+    for words in ["explain", "restore --help"] {
+        let line = format!("stty cols 72; '{}' {words}", env!("CARGO_BIN_EXE_strongroom"));
+        let mut script = Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]).env_clear().stdin(Stdio::null());
+        let shown = String::from_utf8(script.env("PATH", "/usr/bin:/bin").output().unwrap().stdout)
+            .unwrap();
+        let piped = crate::run(words.split(' ')).stdout;
+        let widest = |text: &str| text.lines().map(|line| line.chars().count()).max().unwrap();
+        assert!(widest(&piped) > 100, "{piped}");
+        // But for the usage, which is a command.
+        let rest: Vec<&str> = shown.lines().filter(|line| !line.starts_with("Usage")).collect();
+        assert!(widest(&rest.join("\n")) <= 72, "{shown}");
+        let there: std::collections::BTreeSet<&str> = shown.split_whitespace().collect();
+        let lost: Vec<_> = piped.split_whitespace().filter(|word| !there.contains(word)).collect();
+        assert!(lost.is_empty(), "{lost:?}: {shown}");
+    }
+}

@@ -86,8 +86,12 @@ fn a_file_that_is_no_export_is_refused() {
         &["backup", "show", "--from", "file"],
     ] {
         let ran = run_in(directory.path(), words);
-        assert_eq!(ran.code, 6, "{words:?}: {}", ran.stderr);
-        assert!(ran.stderr.starts_with("error[DAMAGED]: "), "{words:?}: {}", ran.stderr);
+        assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
+        assert!(
+            ran.stderr.contains("file is some other text, not an exported point"),
+            "{words:?}: {}",
+            ran.stderr
+        );
     }
     assert!(!directory.path().join("out").exists());
 }

@@ -92,7 +92,7 @@ pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()>
         for view in views {
             rows.push([
                 view.point.clone(),
-                view.until.clone(),
+                views::local(&view.until, context.now.time_zone()),
                 view.by.clone().unwrap_or_default(),
             ]);
         }

@@ -50,12 +50,15 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
         limit_bytes_per_second: arguments.limit_rate.unwrap_or(0),
         full: arguments.full,
     };
+    context.if_interrupted(
+        "interrupted: a backup that the agent has begun goes on; `strongroom backup list` shows its point",
+    )?;
     let (point, incomplete) = take(&socket, request, context).await?;
     let view = PointView::from(&point);
     context.screen.show(&view, |view| {
         let what = match view.form() {
             "unchanged" => "nothing changed".to_owned(),
-            form => format!("{form}, {} sealed added", ByteCount::new(view.added_bytes)),
+            form => format!("{form} manifest, {} sealed added", ByteCount::new(view.added_bytes)),
         };
         format!(
             "{} committed: {}, {}, {what}, {}\n",
@@ -88,7 +91,7 @@ pub(crate) async fn take(
         )
     })?;
     let answer = LocalAgentClient::new(channel).backup_now(request).await;
-    let mut stream = answer.map_err(ApiError::from)?.into_inner();
+    let mut stream = answer.map_err(failed)?.into_inner();
     let bar = context.screen.byte_bar();
     let (mut point, mut incomplete) = (None, String::new());
     let mut waits = false;
@@ -106,15 +109,20 @@ pub(crate) async fn take(
         incomplete = progress.incomplete;
     }
     bar.finish_and_clear();
-    let point = point.ok_or_else(|| {
-        CliError::new(Code::Unavailable, "the agent ended before the backup was acknowledged")
-            .with_remedy("see its log; start it again and repeat the backup")
-    })?;
-    Ok((point, incomplete))
+    Ok((point.ok_or_else(agent_ended)?, incomplete))
 }
 
-/// No coordinator has to do with a source that does not answer, or refuses its agent.
+fn agent_ended() -> CliError {
+    CliError::new(Code::Unavailable, "the agent ended before the backup was acknowledged")
+        .with_remedy("see its log; start it again and repeat the backup")
+}
+
+/// No coordinator has to do with an agent that ends, or with a source that does not answer or refuses it.
 fn failed(status: tonic::Status) -> CliError {
+    // What the agent says has no cause on this side; a connection that broke has.
+    if std::error::Error::source(&status).is_some() {
+        return agent_ended();
+    }
     let error = CliError::from(ApiError::from(status));
     let is_of_server =
         matches!(error.code(), Code::Unavailable | Code::PermissionDenied | Code::InvalidConfig);

@@ -24,8 +24,9 @@ use crate::{progress, when};
 /// Which points of a data directory.
 #[derive(Debug, Args)]
 pub struct ChoiceArgs {
-    /// Only this cluster; its newest complete point [default: that of every cluster]
-    #[arg(value_name = "CLUSTER", requires = "offline")]
+    /// The point, or a cluster for its newest one; with --offline its newest complete one [default with --offline:
+    /// that of every cluster]
+    #[arg(value_name = "CLUSTER[@NUMBER]")]
     pub cluster: Option<String>,
     /// The newest one committed at or before this moment, instead of the newest of all; a day alone: at
     /// its end

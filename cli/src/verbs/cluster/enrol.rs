@@ -102,6 +102,7 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
         let out = arguments.out.as_deref();
         return enrol_file::enroll(file, out, arguments.expires, recovery_key, context).await;
     }
+    label::warn(&arguments.labels, &context.screen);
     let maker = Maker::of(context, recovery_key).await?;
     let wanted = Wanted {
         cluster: arguments.name.unwrap_or_default(),
@@ -131,6 +132,7 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
 
 pub(super) async fn token(verb: TokenVerb, context: &Context) -> Result<()> {
     let TokenVerb::Create(arguments) = verb;
+    label::warn(&arguments.labels, &context.screen);
     let maker = Maker::of(context, arguments.recovery_key.as_ref()).await?;
     let wanted = Wanted {
         labels: labels(arguments.labels)?,

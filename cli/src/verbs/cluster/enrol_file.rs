@@ -51,7 +51,9 @@ fn read(path: &Path) -> Result<Vec<Entry>> {
             "write a list `clusters:` of `name:` and, where you want, `labels:` with text values",
         )
     };
-    let file: File = serde_saphyr::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+    // Without the lines around it: a file that was given by mistake may hold secrets.
+    let file: File = serde_saphyr::from_str(&text)
+        .map_err(|error| wrong(error.without_snippet().to_string()))?;
     let mut names = BTreeSet::new();
     for entry in &file.clusters {
         check_cluster_name(&entry.name).map_err(|error| wrong(error.to_string()))?;
@@ -139,7 +141,10 @@ pub(super) async fn enroll(
             rows.push([
                 view.cluster.clone(),
                 view.state.to_owned(),
-                view.expires.clone().unwrap_or_else(|| "-".to_owned()),
+                crate::views::local(
+                    view.expires.as_deref().unwrap_or("-"),
+                    context.now.time_zone(),
+                ),
                 view.token
                     .clone()
                     .or(file.map(|f| f.to_string()))

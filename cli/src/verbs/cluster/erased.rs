@@ -122,13 +122,14 @@ fn copy(what: &'static str, entry: &EntryView) -> Option<CopyView> {
 }
 
 /// A table of copies; says so where there is none.
-pub(crate) fn copy_rows(copies: &[CopyView]) -> String {
+pub(crate) fn copy_rows(copies: &[CopyView], zone: &jiff::tz::TimeZone) -> String {
     if copies.is_empty() {
         return "no snapshot with bundles and no export is known to hold its keys\n".to_owned();
     }
     let mut rows = Rows::new(&["COPY", "MADE", "BY", "OF"]);
     for copy in copies {
-        rows.push([copy.what.to_owned(), copy.time.clone(), plain(&copy.by), plain(&copy.of)]);
+        let made = crate::views::local(&copy.time, zone);
+        rows.push([copy.what.to_owned(), made, plain(&copy.by), plain(&copy.of)]);
     }
     // The audit log does not say which of these were saved with bundles.
     let is_scheduled = copies.iter().any(|copy| copy.what == "scheduled-snapshot");
@@ -172,11 +173,14 @@ pub(super) async fn run(arguments: &ErasedArgs, context: &Context) -> Result<()>
         if all.is_empty() {
             return "no keys were erased\n".to_owned();
         }
-        all.iter().map(describe).collect::<Vec<_>>().join("\n")
+        all.iter()
+            .map(|view| describe(view, context.now.time_zone()))
+            .collect::<Vec<_>>()
+            .join("\n")
     })
 }
 
-fn describe(view: &ErasedView) -> String {
+fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
     let mut text = format!(
         "{} ({})\nerased       {}, asked for by {}, approved by {}\n",
         plain(&view.cluster),
@@ -199,7 +203,7 @@ fn describe(view: &ErasedView) -> String {
             count(view.objects_left, "object")
         ));
     }
-    text + &copy_rows(&view.copies)
+    text + &copy_rows(&view.copies, zone)
 }
 
 /// `cluster delete`: asks for it, after telling what no deletion reaches.

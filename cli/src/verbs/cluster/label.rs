@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::operator;
+use crate::output::Screen;
 use crate::verbs::policy::{Detail, judge};
 use crate::views::policy::{ChangeView, VerdictsView, labels_text};
 
@@ -39,14 +40,50 @@ struct View {
 /// What is to be set. A selector's spelling would make one label that no policy names.
 fn label(text: &str) -> Result<(String, String)> {
     let (key, value) = super::label(text).map_err(|why| CliError::usage(why + ", or KEY-"))?;
+    match mistaken(&key, &value) {
+        Some(Mistake::Doubled) => Err(refused(text, &key, &value, "write KEY=VALUE with one `=`")),
+        Some(Mistake::Several) => {
+            Err(refused(text, &key, &value, "put spaces between labels, not commas"))
+        }
+        None => Ok((key, value)),
+    }
+}
+
+fn refused(text: &str, key: &str, value: &str, remedy: &str) -> CliError {
+    CliError::usage(format!("{text:?} would give {} the value {value:?}", plain(key)))
+        .with_remedy(remedy)
+}
+
+/// How a label is spelt as a selector.
+enum Mistake {
+    /// `a==b`.
+    Doubled,
+    /// `a=b,c=d`.
+    Several,
+}
+
+fn mistaken(key: &str, value: &str) -> Option<Mistake> {
     let is_one = |part: &str| part.matches('=').count() == 1 || part.trim().ends_with('-');
-    let remedy = match value.split_once(',') {
-        _ if value.starts_with('=') => "write KEY=VALUE with one `=`",
-        Some(_) if text.split(',').all(is_one) => "put spaces between labels, not commas",
-        _ => return Ok((key, value)),
-    };
-    let what = format!("{text:?} would give {} the value {value:?}", plain(&key));
-    Err(CliError::usage(what).with_remedy(remedy))
+    if value.starts_with('=') {
+        return Some(Mistake::Doubled);
+    }
+    (value.contains(',') && format!("{key}={value}").split(',').all(is_one))
+        .then_some(Mistake::Several)
+}
+
+/// Tells of such labels of `--label`, which has always taken them.
+pub(super) fn warn(labels: &[(String, String)], screen: &Screen) {
+    for (key, value) in labels {
+        let how = match mistaken(key, value) {
+            Some(Mistake::Doubled) => "write KEY=VALUE with one `=`",
+            Some(Mistake::Several) => "give --label once for each",
+            None => continue,
+        };
+        screen.note(&format!(
+            "warning: --label makes one label, {key} with the value {value:?}, and policies go by \
+             that; {how}, or mend it afterwards with `strongroom cluster label`"
+        ));
+    }
 }
 
 pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {

@@ -123,5 +123,5 @@ fn describe(
     );
     let mut rows = Rows::new(&["FIELD", "VALUE"]);
     fields.iter().for_each(|(name, value)| rows.push([name.clone(), text(value)]));
-    format!("{}\n{}", sheet(&about), rows.render())
+    format!("{}\n{}", sheet(&about), rows.render_unbroken())
 }

@@ -102,6 +102,8 @@ pub(super) struct Seen {
     pub(super) is_owed: bool,
     /// See [`managers::are_unfinished`].
     pub(super) is_unfinished: bool,
+    /// Of one that is being deleted: what keeps it from ending.
+    pub(super) waits_for: Vec<String>,
 }
 
 impl Seen {
@@ -114,6 +116,7 @@ impl Seen {
         lacks_status: false,
         is_owed: false,
         is_unfinished: false,
+        waits_for: Vec::new(),
     };
 
     pub(super) fn of(kind: &Kind, mut there: Value, wanted: &PlannedObject) -> Self {
@@ -121,6 +124,7 @@ impl Seen {
             tokens::take_out(&mut there);
         }
         let is_ending = there["metadata"]["deletionTimestamp"].is_string();
+        let waits_for = if is_ending { waits_for(&there) } else { Vec::new() };
         let uid = there["metadata"]["uid"].as_str().map(str::to_owned);
         let owner_uids = owner_uids(&there);
         let is_released = given::is_released(&kind.name, &there);
@@ -151,8 +155,32 @@ impl Seen {
                 (Found::Different, Some(live))
             }
         };
-        Self { found, live, uid, owner_uids, is_released, lacks_status, is_owed, is_unfinished }
+        Self {
+            found,
+            live,
+            uid,
+            owner_uids,
+            is_released,
+            lacks_status,
+            is_owed,
+            is_unfinished,
+            waits_for,
+        }
     }
+}
+
+/// What the cluster says of an object that does not end: its finalizers, and of a namespace the conditions that its
+/// controller has set.
+fn waits_for(object: &Value) -> Vec<String> {
+    let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    let conditions = conditions.filter(|condition| {
+        condition["status"] == "True"
+            && condition["type"].as_str().is_some_and(|name| name.starts_with("Namespace"))
+    });
+    let said = conditions.filter_map(|condition| condition["message"].as_str()).map(str::to_owned);
+    let finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
+    let finalizers = finalizers.filter_map(Value::as_str);
+    said.chain(finalizers.map(|name| format!("it waits for the finalizer {name}"))).collect()
 }
 
 /// The UIDs that an object names as those of its owners, sorted.

@@ -207,6 +207,9 @@ pub(super) async fn plan(
         (object.lacks_status, object.is_owed) = (lacks_status, seen.is_owed);
         let (action, reason) = decide(found, options.on_conflict);
         (object.action, object.reason) = (action, reason.to_owned());
+        if !seen.waits_for.is_empty() {
+            object.reason = format!("{reason} ({})", seen.waits_for.join("; "));
+        }
         if found != Found::Same && kind.is_view() {
             object.action = Action::Skip;
             object.reason = "the server only shows such objects, and nobody makes them".to_owned();

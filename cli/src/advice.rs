@@ -1,0 +1,95 @@
+//! An error, looked at once more with what the person gave: a file in the place of another, a mistyped name, damage
+//! that no coordinator can mend. Only after a verb has failed, so that nothing is refused here that would work.
+
+use std::path::Path;
+
+use agent::shown;
+use proto_types::Code;
+
+use crate::context::Context;
+use crate::error::CliError;
+use crate::file_kind::{self, FileKind};
+use crate::names;
+use crate::takes::{Given, Takes};
+
+/// The error as people are told it.
+pub(crate) async fn follow(error: CliError, given: &[Given], context: &Context) -> CliError {
+    if let Some(wrong) = wrong_file(&error, given) {
+        return wrong;
+    }
+    let client = context.client();
+    if error.code() == Code::ClusterNotFound
+        && let Some(client) = &client
+        && let Ok(Ok(clusters)) =
+            tokio::time::timeout(names::PATIENCE, names::clusters(client)).await
+    {
+        let known: Vec<&str> = clusters.iter().map(|cluster| cluster.name.as_str()).collect();
+        return match meant(given, &known) {
+            Some(meant) => {
+                let usual = Code::ClusterNotFound.remedy();
+                error.with_remedy(format!("did you mean {meant}? {usual}"))
+            }
+            None => error,
+        };
+    }
+    let is_of_file = files(given).any(|(_, kinds, path)| {
+        matches!(kinds[0], FileKind::Export | FileKind::Snapshot)
+            && (client.is_none() || is_named(&error, path))
+    });
+    if is_of_file { error.found_in_file() } else { error }
+}
+
+/// Each file that was given, with its option and what that takes.
+fn files(given: &[Given]) -> impl Iterator<Item = (&Given, &'static [FileKind], &Path)> {
+    let of_files = given.iter().filter_map(|given| match given.takes {
+        Takes::File(kinds) => Some((given, kinds)),
+        _ => None,
+    });
+    of_files.flat_map(|(given, kinds)| {
+        given.values.iter().map(move |value| (given, kinds, Path::new(value)))
+    })
+}
+
+fn is_named(error: &CliError, path: &Path) -> bool {
+    error.message().contains(&shown::path(path))
+}
+
+/// Where the error is about a file that is plainly something else.
+fn wrong_file(error: &CliError, all: &[Given]) -> Option<CliError> {
+    files(all).filter(|(_, _, path)| is_named(error, path)).find_map(|(given, kinds, path)| {
+        let (wanted, found) = (kinds[0], file_kind::of(path));
+        let is = *found.first().filter(|_| found.iter().all(|is| !kinds.contains(is)))?;
+        // Any text may be a config with a fault, or an audit log that was changed.
+        let may_be_it = error.code() != Code::Damaged || wanted == FileKind::Audit;
+        if is == FileKind::Text && may_be_it {
+            return None;
+        }
+        let code = match error.code() {
+            Code::Damaged | Code::WrongKey | Code::KeyMissing | Code::KeyTooShort
+                if wanted.is_key() =>
+            {
+                Code::WrongKey
+            }
+            Code::Damaged | Code::LocalIo | Code::InvalidArgument => Code::InvalidArgument,
+            Code::InvalidConfig => Code::InvalidConfig,
+            _ => return None,
+        };
+        let (what, source) = wanted.words();
+        let option = given.option.as_ref().map(|option| format!("{option}: ")).unwrap_or_default();
+        let takes_it = |other: &&Given| matches!(other.takes, Takes::File(of) if of[0] == is);
+        let other = all.iter().find(takes_it).and_then(|other| other.option.as_ref());
+        let other = other.map(|other| format!("; this file goes with {other}")).unwrap_or_default();
+        let words = format!("{option}{} is {}, not {what}", shown::path(path), is.words().0);
+        Some(CliError::new(code, words).with_remedy(format!("give {source}{other}")))
+    })
+}
+
+/// The cluster that was probably meant by one that is not known.
+fn meant<'k>(given: &[Given], known: &[&'k str]) -> Option<&'k str> {
+    let named = given.iter().filter(|given| matches!(given.takes, Takes::Cluster | Takes::Point));
+    let values = named.flat_map(|given| &given.values).filter_map(|value| value.to_str());
+    let names = values.flat_map(|value| value.split(',')).filter_map(|of| of.split('@').next());
+    names
+        .filter(|name| !known.contains(name))
+        .find_map(|name| agent::meant(&name.to_lowercase(), known.iter().copied()))
+}

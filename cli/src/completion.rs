@@ -1,0 +1,183 @@
+//! Completion in shells. The script of `strongroom completion` calls the program at each Tab, with a variable that
+//! says so; it answers with what may stand there, and never with an error.
+
+mod fleet;
+
+use std::ffi::{OsStr, OsString};
+use std::path::PathBuf;
+
+use clap::{Arg, Command, CommandFactory, ValueEnum, ValueHint};
+use clap_complete::engine::{self, ArgValueCandidates, ArgValueCompleter, CompletionCandidate};
+use clap_complete::env::{EnvCompleter, Fish, Zsh};
+use proto_types::Code;
+
+use self::fleet::Fleet;
+use crate::args::{self, Cli};
+use crate::finding_kinds;
+use crate::takes::{self, Takes};
+
+/// Names the shell that asks.
+const VARIABLE: &str = "STRONGROOM_COMPLETE";
+const PROGRAM: &str = "strongroom";
+
+/// The library's own takes words as bash cuts them, which is also at the `@` of a point and at `=`.
+const BASH: &str = r#"_strongroom() {
+    mapfile -t COMPREPLY < <(STRONGROOM_COMPLETE=bash strongroom -- "${COMP_LINE:0:COMP_POINT}" "$2" 2>/dev/null)
+    # An empty line alone: a path, which bash completes itself.
+    if [[ ${#COMPREPLY[@]} == 1 && -z ${COMPREPLY[0]} ]]; then
+        COMPREPLY=()
+        compopt -o default
+    fi
+}
+complete -o nosort -F _strongroom strongroom
+"#;
+/// From a file in `fpath`, the script is read at the first Tab, which wants its answer too.
+const ZSH_LOADED: &str =
+    "if [[ $funcstack[1] == _strongroom ]]; then _clap_dynamic_completer_strongroom; fi\n";
+/// Stands for whatever path there is, and for the cursor in a line: no argument has it.
+const MARK: &str = "\0";
+
+/// A shell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Shell {
+    /// Version 4.4 or later.
+    Bash,
+    /// After `compinit`.
+    Zsh,
+    /// Version 3 or later.
+    Fish,
+}
+
+/// What a shell has to read.
+pub(crate) fn script(shell: Shell) -> String {
+    let of = |shell: &dyn EnvCompleter| {
+        let mut text = Vec::new();
+        // Memory takes it.
+        let _ = shell.write_registration(VARIABLE, PROGRAM, PROGRAM, PROGRAM, &mut text);
+        String::from_utf8_lossy(&text).into_owned()
+    };
+    match shell {
+        Shell::Bash => BASH.to_owned(),
+        Shell::Zsh => of(&Zsh) + ZSH_LOADED,
+        Shell::Fish => of(&Fish),
+    }
+}
+
+/// The answer, where it is a shell that asks.
+#[must_use]
+pub fn answer() -> Option<Vec<u8>> {
+    let shell = Shell::from_str(&std::env::var(VARIABLE).ok()?, false).ok()?;
+    let words: Vec<OsString> = std::env::args_os().skip(2).collect();
+    let answer = match shell {
+        Shell::Bash => for_bash(&words).map(String::into_bytes),
+        Shell::Zsh => {
+            let at = std::env::var("_CLAP_COMPLETE_INDEX").ok().and_then(|at| at.parse().ok());
+            at.and_then(|at| by_library(&Zsh, words, at))
+        }
+        Shell::Fish => words.len().checked_sub(1).and_then(|at| by_library(&Fish, words, at)),
+    };
+    Some(answer.unwrap_or_default())
+}
+
+fn by_library(shell: &dyn EnvCompleter, words: Vec<OsString>, at: usize) -> Option<Vec<u8>> {
+    let (mut command, mut answer) = (command(&words, at, false), Vec::new());
+    let here = std::env::current_dir().ok();
+    shell.write_complete(&mut command, words, here.as_deref(), &mut answer).ok()?;
+    Some(answer)
+}
+
+/// Of the line up to the cursor, and the end of its last word that bash will replace.
+fn for_bash(asked: &[OsString]) -> Option<String> {
+    let [line, replaced] = asked else { return None };
+    // A quote may still be open.
+    let line = line.to_str()?;
+    let split = |quote| shlex::split(&format!("{line}{MARK}{quote}"));
+    let words = ["", "'", "\""].into_iter().find_map(split)?;
+    let stays = words.last()?.strip_suffix(MARK)?;
+    let stays = stays.strip_suffix(replaced.to_str()?).unwrap_or_default();
+    let words: Vec<OsString> = words.iter().map(|word| word.replace(MARK, "").into()).collect();
+    let at = words.len() - 1;
+    let found = engine::complete(&mut command(&words, at, true), words, at, None).ok()?;
+    let found: Vec<&str> = found.iter().filter_map(|found| found.get_value().to_str()).collect();
+    if found.iter().any(|found| found.ends_with(MARK)) {
+        return Some("\n".to_owned());
+    }
+    Some(
+        found
+            .iter()
+            .filter_map(|found| Some(format!("{}\n", found.strip_prefix(stays)?)))
+            .collect(),
+    )
+}
+
+/// The verbs, with what each option offers where `words[at]` is being typed.
+fn command(words: &[OsString], at: usize, marks_paths: bool) -> Command {
+    let home = std::env::var("HOME").unwrap_or_default();
+    let set = std::env::var_os("STRONGROOM_OPERATOR_DIR").filter(|set| !set.is_empty());
+    let directory = value_of("--operator-dir", words).map(OsString::from).or(set);
+    let directory = directory.unwrap_or_else(|| "~/.config/strongroom".into());
+    let offers = Offers {
+        fleet: Fleet { directory: PathBuf::from(args::at_home(directory, &home)) },
+        cluster: value_of("--cluster", words).map(str::to_owned),
+        // As with kubectl, options come after a hyphen, and where there is nothing else.
+        has_options: words.get(at).is_some_and(|word| word.as_encoded_bytes().starts_with(b"-")),
+        marks_paths,
+    };
+    let command = offers.of_verb(Cli::command(), "");
+    command.disable_help_flag(!offers.has_options).disable_version_flag(!offers.has_options)
+}
+
+/// What an option was given on the line.
+fn value_of<'w>(option: &str, words: &'w [OsString]) -> Option<&'w str> {
+    words.iter().enumerate().find_map(|(at, word)| match word.to_str()?.strip_prefix(option)? {
+        "" => words.get(at + 1)?.to_str(),
+        rest => rest.strip_prefix('='),
+    })
+}
+
+struct Offers {
+    fleet: Fleet,
+    /// That of `--cluster`.
+    cluster: Option<String>,
+    has_options: bool,
+    marks_paths: bool,
+}
+
+impl Offers {
+    fn of_verb(&self, command: Command, verb: &str) -> Command {
+        command.mut_args(|option| self.of_option(option, verb)).mut_subcommands(|inner| {
+            let verb = format!("{verb} {}", inner.get_name());
+            self.of_verb(inner, verb.trim())
+        })
+    }
+
+    fn of_option(&self, option: Arg, verb: &str) -> Arg {
+        let option = if self.has_options { option } else { option.hide(true) };
+        let (fleet, cluster) = (self.fleet.clone(), self.cluster.clone());
+        let kinds = || finding_kinds::all().map(|(_, kind)| CompletionCandidate::new(kind.name));
+        let codes = || Code::ALL.iter().map(|code| CompletionCandidate::new(code.as_str()));
+        let takes = takes::of(verb, &option);
+        let is_path =
+            matches!(takes, Some(Takes::File(_))) || option.get_value_hint() == ValueHint::AnyPath;
+        match takes {
+            Some(Takes::Cluster) => option.add(ArgValueCompleter::new(move |typed: &OsStr| {
+                fleet.clusters(&typed.to_string_lossy())
+            })),
+            Some(Takes::Point) => option.add(ArgValueCompleter::new(move |typed: &OsStr| {
+                fleet.points(&typed.to_string_lossy(), cluster.as_deref())
+            })),
+            Some(Takes::Finding) => option.add(ArgValueCandidates::new(move || kinds().collect())),
+            Some(Takes::FindingOrCode) => {
+                option.add(ArgValueCandidates::new(move || kinds().chain(codes()).collect()))
+            }
+            _ if is_path && self.marks_paths => {
+                option.add(ArgValueCompleter::new(|typed: &OsStr| {
+                    let is_option = typed.as_encoded_bytes().starts_with(b"-");
+                    if is_option { Vec::new() } else { vec![CompletionCandidate::new(MARK)] }
+                }))
+            }
+            _ if is_path => option.value_hint(ValueHint::AnyPath),
+            _ => option,
+        }
+    }
+}

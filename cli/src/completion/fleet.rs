@@ -1,0 +1,88 @@
+//! Clusters and points for completion. All coordinators are asked at once and once only, the first answer counts,
+//! and nothing is written. Where none comes in time there is nothing to offer.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap_complete::engine::CompletionCandidate;
+use futures::FutureExt;
+use futures::future::select_ok;
+use proto::ApiError;
+use proto::env::Env;
+use proto::fleet_client::{FleetClient, RetryPolicy};
+use proto_types::LogTime;
+
+use crate::operator::Operator;
+use crate::{names, when};
+
+/// The fleet of an operator's directory.
+#[derive(Clone)]
+pub(super) struct Fleet {
+    pub(super) directory: PathBuf,
+}
+
+impl Fleet {
+    /// The clusters that begin as typed.
+    pub(super) fn clusters(&self, typed: &str) -> Vec<CompletionCandidate> {
+        self.ask(typed, async |client| {
+            let clusters = names::clusters(client).await?.into_iter();
+            Ok(clusters.map(|cluster| CompletionCandidate::new(cluster.name)).collect())
+        })
+    }
+
+    /// The points that begin as typed, newest first; while that leaves several clusters, the newest of each. With
+    /// `--cluster` they are of that one, and a number is enough.
+    pub(super) fn points(&self, typed: &str, cluster: Option<&str>) -> Vec<CompletionCandidate> {
+        let is_number = cluster.is_some() && typed.parse::<u64>().is_ok();
+        let whole = typed.split_once('@').map(|(name, _)| name).or(cluster);
+        self.ask(typed, async |client| {
+            let mut clusters = names::clusters(client).await?;
+            clusters.retain(|of| {
+                of.head_sequence > 0
+                    && whole.map_or(of.name.starts_with(typed), |whole| of.name == whole)
+            });
+            let [only] = &clusters[..] else {
+                let newest = clusters.iter().map(|of| format!("{}@{}", of.name, of.head_sequence));
+                return Ok(newest.map(CompletionCandidate::new).collect());
+            };
+            let before = if is_number { String::new() } else { format!("{}@", only.name) };
+            let now = when::present(std::env::var("TZ").ok().as_deref());
+            let points = names::points(client, &only.name).await?.into_iter().map(|point| {
+                let time = when::local(LogTime::from_millis(point.committed_ms), now.time_zone());
+                CompletionCandidate::new(format!("{before}{}", point.sequence))
+                    .help(Some(time.into()))
+            });
+            Ok(points.collect())
+        })
+    }
+
+    fn ask(
+        &self,
+        typed: &str,
+        question: impl AsyncFn(&FleetClient) -> Result<Vec<CompletionCandidate>, ApiError>,
+    ) -> Vec<CompletionCandidate> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // No name begins as an option does.
+        let (Ok(runtime), false) = (runtime, typed.starts_with('-')) else { return Vec::new() };
+        proto::tls::install_crypto_provider();
+        let answer = runtime.block_on(async {
+            let operator = Operator::load(&self.directory).ok()?;
+            let (env, tls) = (Env::system(), operator.tls.load().ok()?);
+            let once = RetryPolicy { total_timeout: Duration::ZERO, ..RetryPolicy::default() };
+            let given = operator.coordinators;
+            let all =
+                FleetClient::remembering(env.clone(), given.clone(), &tls, once, operator.met);
+            let client = |address| FleetClient::new(env.clone(), vec![address], &tls, once);
+            let clients = given.into_iter().chain(all.ok()?.met()).map(client);
+            let clients: Vec<_> = clients.collect::<Result<_, _>>().ok()?;
+            let first = select_ok(clients.iter().map(|client| question(client).boxed_local()));
+            let (answer, _) = tokio::time::timeout(names::PATIENCE, first).await.ok()?.ok()?;
+            Some(answer)
+        });
+        // A name that is still being resolved keeps nobody.
+        runtime.shutdown_background();
+        let mut found = answer.unwrap_or_default();
+        found.retain(|found| found.get_value().to_string_lossy().starts_with(typed));
+        found
+    }
+}

@@ -1,0 +1,34 @@
+//! Names of clusters and points, as any single coordinator knows them: for completion and advice, which nobody waits
+//! for.
+
+use std::time::Duration;
+
+use proto::fleet_client::FleetClient;
+use proto::v1::catalog_client::CatalogClient;
+use proto::{ApiError, v1};
+use proto_types::check_cluster_name;
+
+/// What is not there by then is done without.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The clusters. Their names are put on command lines, so none is believed that no cluster can have.
+pub(crate) async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, ApiError> {
+    let answer = client.call("listing the clusters", |channel| async move {
+        let request = v1::ListClustersRequest { stale: true };
+        v1::fleet_client::FleetClient::new(channel).list_clusters(request).await
+    });
+    let mut clusters = answer.await?.clusters;
+    clusters.retain(|cluster| check_cluster_name(&cluster.name).is_ok());
+    clusters.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(clusters)
+}
+
+/// The newest points of one, as many as a page has.
+pub(crate) async fn points(client: &FleetClient, of: &str) -> Result<Vec<v1::Point>, ApiError> {
+    let answer = client.call("listing the recovery points", |channel| async move {
+        let cluster_name = of.to_owned();
+        let request = v1::ListPointsRequest { cluster_name, stale: true, ..Default::default() };
+        CatalogClient::new(channel).list_points(request).await
+    });
+    Ok(answer.await?.points)
+}

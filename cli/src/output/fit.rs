@@ -1,0 +1,176 @@
+//! Tables on a terminal that is too narrow for them. Nothing is left out, and a command is never broken: pasted, its
+//! first line would run alone. Pure.
+
+use comfy_table::{ColumnConstraint, Table, Width, presets};
+
+use super::lines;
+
+/// Between two columns.
+const GAP: usize = 2;
+/// A cell up to this long stays on one line, as `72.0 MiB`.
+const SHORT: usize = 10;
+/// A cell of so many words is a sentence.
+const SENTENCE_WORDS: usize = 6;
+/// No sentence is read in a narrower column.
+const SENTENCE_MIN: usize = 30;
+/// Where words have to be broken, no piece is shorter.
+const PIECE_MIN: usize = 16;
+/// Parts of a longer table would be too far apart.
+const PARTED_ROWS_MAX: usize = 50;
+
+/// The head, then the rows; all equally long.
+type Cells = [Vec<String>];
+
+/// A table in so many columns of a terminal, or as it is.
+pub(super) fn table(cells: &Cells, room: Option<usize>) -> String {
+    let all: Vec<usize> = (0..cells[0].len()).collect();
+    let whole = made(cells, &all);
+    let widths: Vec<usize> =
+        whole.column_max_content_widths().into_iter().map(usize::from).collect();
+    let Some(room) = room.filter(|room| width(&widths) > *room) else { return lines(&whole) };
+    let narrowed = |word_max| narrowed(cells, &widths, word_max, room);
+    let has_sentences = cells.iter().flatten().any(|cell| is_sentence(cell) || is_command(cell));
+    let fitted = narrowed(usize::MAX).or_else(|| match has_sentences {
+        true => None,
+        false => in_parts(cells, &widths, room).or_else(|| narrowed(PIECE_MIN)),
+    });
+    fitted.unwrap_or_else(|| cards(cells, room))
+}
+
+fn made(cells: &Cells, columns: &[usize]) -> Table {
+    let mut table = Table::new();
+    let rows = cells.iter().map(|row| columns.iter().map(|at| &row[*at]).collect::<Vec<_>>());
+    table.load_style(presets::NOTHING).add_rows(rows);
+    table
+}
+
+fn width(columns: &[usize]) -> usize {
+    columns.iter().map(|width| width + GAP).sum::<usize>().saturating_sub(GAP)
+}
+
+fn is_command(cell: &str) -> bool {
+    cell.starts_with("strongroom")
+}
+
+fn is_sentence(cell: &str) -> bool {
+    cell.split(' ').nth(SENTENCE_WORDS - 1).is_some()
+}
+
+fn longest_word(cell: &str) -> usize {
+    cell.split(' ').map(|word| word.chars().count()).max().unwrap_or(0)
+}
+
+/// With the widest columns broken at blanks, and in words longer than `word_max`.
+fn narrowed(cells: &Cells, widths: &[usize], word_max: usize, room: usize) -> Option<String> {
+    let least = |cell: &String| match cell.chars().count() {
+        length if length <= SHORT || is_command(cell) => length,
+        _ if is_sentence(cell) => longest_word(cell).max(SENTENCE_MIN),
+        _ => longest_word(cell).min(word_max),
+    };
+    let all: Vec<usize> = (0..widths.len()).collect();
+    let least = |at: &usize| cells.iter().map(|row| least(&row[*at])).max().unwrap_or(0);
+    let (least, mut widths) = (all.iter().map(least).collect::<Vec<_>>(), widths.to_vec());
+    while width(&widths) > room {
+        let at = all.iter().filter(|at| widths[**at] > least[**at]).max_by_key(|at| widths[**at]);
+        widths[*at?] -= 1;
+    }
+    Some(in_widths(made(cells, &all), &widths))
+}
+
+fn in_widths(mut table: Table, widths: &[usize]) -> String {
+    let fixed = |width: &usize| Width::Fixed(u16::try_from(width + GAP).unwrap_or(u16::MAX));
+    table.set_constraints(widths.iter().map(fixed).map(ColumnConstraint::Absolute));
+    lines(&table)
+}
+
+/// As several below each other, each with the first column, where that tells the rows apart.
+fn in_parts(cells: &Cells, widths: &[usize], room: usize) -> Option<String> {
+    let names: std::collections::BTreeSet<&String> = cells.iter().map(|row| &row[0]).collect();
+    if names.len() < cells.len() || cells.len() > PARTED_ROWS_MAX + 1 {
+        return None;
+    }
+    let mut parts = vec![vec![0]];
+    for at in 1..widths.len() {
+        let fits = |part: &[usize]| {
+            width(&part.iter().chain([&at]).map(|at| widths[*at]).collect::<Vec<_>>()) <= room
+        };
+        match parts.last_mut() {
+            Some(part) if fits(part) => part.push(at),
+            _ if fits(&[0]) => parts.push(vec![0, at]),
+            _ => return None,
+        }
+    }
+    Some(parts.iter().map(|part| lines(&made(cells, part))).collect::<Vec<_>>().join("\n"))
+}
+
+/// Each row by itself, with a line for each cell. What cannot be broken runs on, and can be copied.
+fn cards(cells: &Cells, room: usize) -> String {
+    let head = &cells[0];
+    let label = head.iter().map(|name| name.chars().count()).max().unwrap_or(0);
+    let room = room.saturating_sub(label + GAP);
+    let line = |(name, cell): (&String, &String)| match is_command(cell) {
+        true => format!("{name:label$}  {cell}\n"),
+        false => {
+            let table = made(&[vec![name.clone(), cell.clone()]], &[0, 1]);
+            in_widths(table, &[label, room.max(longest_word(cell))])
+        }
+    };
+    let card = |row: &Vec<String>| {
+        head.iter().zip(row).filter(|(_, cell)| !cell.is_empty()).map(line).collect::<String>()
+    };
+    if cells.len() == 1 {
+        table(cells, None)
+    } else {
+        cells[1..].iter().map(card).collect::<Vec<_>>().join("\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fitted(rows: &[&str], room: usize) -> String {
+        let cells: Vec<Vec<String>> =
+            rows.iter().map(|row| row.split('|').map(str::to_owned).collect()).collect();
+        table(&cells, Some(room))
+    }
+
+    #[test]
+    fn a_table_is_broken_at_blanks_then_parted_and_keeps_its_words() {
+        let rows = ["NAME|SINCE|SIZE|ID", "a|2026-11-21 14:05:30|72.0 MiB|0123456789abcdef"];
+        let lines = |room| fitted(&rows, room).lines().map(str::to_owned).collect::<Vec<_>>();
+        assert_eq!(lines(53)[1..], ["a     2026-11-21 14:05:30  72.0 MiB  0123456789abcdef"]);
+        assert_eq!(
+            lines(44)[1..],
+            ["a     2026-11-21  72.0 MiB  0123456789abcdef", "      14:05:30"]
+        );
+        assert_eq!(
+            lines(43)[1..],
+            ["a     2026-11-21 14:05:30  72.0 MiB", "", "NAME  ID", "a     0123456789abcdef"]
+        );
+        for room in 24..60 {
+            let text = fitted(&rows, room);
+            assert!(text.lines().all(|line| line.len() <= room), "{room}:\n{text}");
+            assert!(text.contains("0123456789abcdef") && text.contains("72.0 MiB"), "{text}");
+        }
+    }
+
+    #[test]
+    fn sentences_make_cards_and_a_command_stays_one_line() {
+        let command = "strongroom restore --point harbour@4 --to restored --include menu";
+        let row = format!("gone|it was there until somebody deleted it for good|{command}");
+        assert_eq!(
+            fitted(&["KIND|WHAT|HELP", &row, "new||-"], 40),
+            format!(
+                "KIND  gone\nWHAT  it was there until somebody\n      deleted it for good\n\
+                 HELP  {command}\n\nKIND  new\nHELP  -\n"
+            )
+        );
+    }
+
+    #[test]
+    fn rows_that_only_their_last_cell_tells_apart_stay_together() {
+        let text = fitted(&["KIND|PATH", "file|a", "file|0123456789/0123456789/0123456789"], 28);
+        assert_eq!(text, "KIND  PATH\nfile  a\nfile  0123456789/0123456789/\n      0123456789\n");
+    }
+}

@@ -1,0 +1,103 @@
+//! `strongroom version`, `completion` and `manual`: what the program tells of itself. None asks a fleet.
+
+use std::path::{Path, PathBuf};
+
+use agent::shown;
+use clap::builder::Resettable;
+use clap::{Args, Command, CommandFactory};
+use clap_mangen::Man;
+use clap_mangen::roff::{Roff, roman};
+use proto_types::Level;
+use serde::Serialize;
+
+use crate::args::Cli;
+use crate::completion::{self, Shell};
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::count;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Arguments of `completion`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The packages install it. Else put this into the shell's start file:
+  ~/.bashrc                   source <(strongroom completion bash)
+  ~/.zshrc, after compinit    source <(strongroom completion zsh)
+  ~/.config/fish/config.fish  strongroom completion fish | source")]
+pub struct CompletionArgs {
+    /// The shell
+    #[arg(value_enum, hide_possible_values = true, value_name = "bash|zsh|fish")]
+    pub shell: Shell,
+}
+
+/// Arguments of `manual`.
+#[derive(Debug, Args)]
+pub struct ManualArgs {
+    /// Where the pages are written, as ~/.local/share/man/man1; older ones there are replaced
+    #[arg(long, value_name = "DIR")]
+    pub out: PathBuf,
+}
+
+#[derive(Serialize)]
+struct VersionView {
+    version: &'static str,
+    /// The newest that a coordinator of this program can apply.
+    level: Level,
+}
+
+pub(crate) fn version(context: &Context) -> Result<()> {
+    let view = VersionView { version: VERSION, level: Level::NEWEST };
+    context.screen.show(&view, |view| format!("strongroom {}\n", view.version))
+}
+
+pub(crate) fn completion(arguments: &CompletionArgs, context: &Context) -> Result<()> {
+    context.screen.text(&completion::script(arguments.shell))
+}
+
+#[derive(Serialize)]
+struct ManualView {
+    pages: Vec<PathBuf>,
+}
+
+pub(crate) fn manual(arguments: &ManualArgs, context: &Context) -> Result<()> {
+    let out = &arguments.out;
+    std::fs::create_dir_all(out).map_err(|error| CliError::io("make", out, &error))?;
+    let mut command = Cli::command().disable_help_subcommand(true);
+    command.build();
+    let mut pages = Vec::new();
+    write_pages(&command, out, &mut pages)?;
+    context.screen.show(&ManualView { pages }, |view| {
+        format!("wrote {} to {}\n", count(view.pages.len() as u64, "page"), shown::path(out))
+    })
+}
+
+/// One for a verb, and one for each below it.
+fn write_pages(verb: &Command, out: &Path, pages: &mut Vec<PathBuf>) -> Result<()> {
+    // As `--help` has them: the library's synopsis leaves values out, and it runs the lines of a table together.
+    let usage = verb.clone().render_usage().to_string().replacen("Usage: ", "", 1);
+    let mut end = Roff::new();
+    if let Some(notes) = verb.get_after_help() {
+        end.control("SH", ["NOTES"]).control("nf", []);
+        for line in notes.to_string().lines() {
+            end.text([roman(line)]);
+        }
+        end.control("fi", []);
+    }
+    let more = "strongroom(1), and docs/commands.md in /usr/share/doc/strongroom";
+    end.control("SH", ["SEE ALSO"]).text([roman(more)]);
+    let page = Man::new(verb.clone().override_usage(usage).after_help(Resettable::Reset))
+        // The same bytes on each day; an empty word would be no word.
+        .date(" ")
+        .source(format!("strongroom {VERSION}"))
+        .manual("strongroom manual");
+    let path = out.join(page.get_filename());
+    let mut text = Vec::new();
+    page.render(&mut text)
+        .and_then(|()| end.to_writer(&mut text))
+        .and_then(|()| std::fs::write(&path, text))
+        .map_err(|error| CliError::io("write", &path, &error))?;
+    pages.push(path);
+    let mut below = verb.get_subcommands().filter(|verb| !verb.is_hide_set());
+    below.try_for_each(|verb| write_pages(verb, out, pages))
+}

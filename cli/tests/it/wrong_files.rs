@@ -1,0 +1,110 @@
+//! A file in the place of another is called what it is, by every verb; only what may be the right one is damaged.
+
+use std::path::Path;
+
+use crate::run_in;
+
+/// Files of many kinds, each with what it is called.
+fn files(directory: &Path) -> Vec<(&'static str, &'static str)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let made = |words: &str| assert_eq!(run_in(directory, words.split(' ')).code, 0, "{words}");
+    made("agent init --dir a");
+    made("key init --out k --seed-file k/recovery.key");
+    let copy = |from, to| std::fs::copy(root.join(from), directory.join(to)).unwrap();
+    copy("agent/tests/fixtures/export-v1.tar", "point.srx");
+    copy("agent/archive/tests/fixtures/vault/one-term.snap", "vault.snap");
+    let write = |name, bytes: &[u8]| std::fs::write(directory.join(name), bytes).unwrap();
+    write("fleet.snap", &zstd::encode_all(&b"meta.json\0\0\0"[..], 0).unwrap());
+    write("agent.toml", b"cluster = \"harbour\"\ncoordinators = []\n");
+    vec![
+        ("a/kek.key", "a KEK"),
+        ("a/signing.key", "a signing key"),
+        ("k/recovery.pub", "a public recovery key"),
+        ("point.srx", "an exported point"),
+        ("vault.snap", "a snapshot of Vault or Consul"),
+        ("fleet.snap", "a snapshot of the coordinators"),
+        ("agent.toml", "an agent's config"),
+    ]
+}
+
+#[test]
+fn a_file_in_the_place_of_another_is_called_what_it_is() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = files(directory.path());
+    for (words, wanted, code) in [
+        ("restore --from point.srx --to out --kek", "a KEK", "WRONG_KEY"),
+        ("backup show --from point.srx --recovery-key", "a whole recovery key", "WRONG_KEY"),
+        ("backup verify --from point.srx --share", "a share of a recovery key", "WRONG_KEY"),
+        ("cluster register harbour --signing-key", "a signing key", "WRONG_KEY"),
+        ("restore --to out --kek a/kek.key --from", "an exported point", "INVALID_ARGUMENT"),
+        (
+            "key verify --recovery-key k/recovery.key --file",
+            "an exported point",
+            "INVALID_ARGUMENT",
+        ),
+        ("snapshot inspect", "a snapshot of the coordinators", "INVALID_ARGUMENT"),
+        ("audit verify", "an exported audit log", "INVALID_"),
+        ("backup now --config", "an agent's config", "INVALID_CONFIG"),
+        ("coordinator run --config", "a coordinator's config", "INVALID_CONFIG"),
+        ("cluster enroll --file", "a list of clusters", "INVALID_"),
+        ("source discover --kubeconfig", "a kubeconfig", "INVALID_CONFIG"),
+    ] {
+        for (file, is) in files.iter().filter(|(_, is)| *is != wanted) {
+            let ran = run_in(directory.path(), words.split(' ').chain([*file]));
+            let (said, help) = ran.stderr.split_once('\n').unwrap();
+            assert!(said.starts_with(&format!("error[{code}")), "{words} {file}: {said}");
+            assert!(said.ends_with(&format!("{file} is {is}, not {wanted}")), "{words}: {said}");
+            assert!(help.starts_with("  help: give ") && !help.contains("copy"), "{words}: {help}");
+        }
+    }
+    let ran = run_in(directory.path(), "backup show --from point.srx --share a/kek.key".split(' '));
+    assert!(ran.stderr.ends_with("; this file goes with --kek\n"), "{}", ran.stderr);
+}
+
+#[test]
+fn what_may_be_the_right_file_is_damaged_and_no_coordinator_is_to_mend_it() {
+    let directory = tempfile::tempdir().unwrap();
+    files(directory.path());
+    let changed = |from, to, change: &dyn Fn(&mut Vec<u8>)| {
+        let mut bytes = std::fs::read(directory.path().join(from)).unwrap();
+        change(&mut bytes);
+        std::fs::write(directory.path().join(to), bytes).unwrap();
+    };
+    changed("a/kek.key", "zeros.key", &|bytes| bytes.fill(0));
+    changed("a/kek.key", "slip.key", &|bytes| {
+        *bytes = String::from_utf8_lossy(bytes).replace("strongroom-", "strongroum-").into();
+    });
+    changed("point.srx", "zeros.srx", &|bytes| bytes.fill(0));
+    changed("point.srx", "cut.srx", &|bytes| bytes.truncate(5));
+    for words in [
+        "backup show --from point.srx --kek zeros.key",
+        "backup show --from point.srx --kek slip.key",
+        "backup verify --from zeros.srx",
+        "backup verify --from cut.srx",
+        "snapshot inspect fleet.snap",
+    ] {
+        let said = run_in(directory.path(), words.split(' ')).stderr;
+        assert!(said.starts_with("error[DAMAGED]") && !said.contains("scrub"), "{words}: {said}");
+    }
+}
+
+#[test]
+fn a_list_of_clusters_that_is_none_is_not_repeated() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("notes"), "root hunter2\n").unwrap();
+    let said = run_in(directory.path(), ["cluster", "enroll", "--file", "notes"]).stderr;
+    assert!(said.contains("line 1") && !said.contains("hunter2"), "{said}");
+}
+
+#[test]
+fn a_mistyped_key_of_a_config_leads_to_what_was_meant() {
+    let directory = tempfile::tempdir().unwrap();
+    for (file, text, words, meant) in [
+        ("coordinator.toml", "lisen = 1", "coordinator run --config coordinator.toml", "listen"),
+        ("operator.toml", "coordinator = []", "cluster list --operator-dir .", "coordinators"),
+    ] {
+        std::fs::write(directory.path().join(file), text).unwrap();
+        let said = run_in(directory.path(), words.split(' ')).stderr;
+        assert!(said.ends_with(&format!("help: did you mean `{meant}`?\n")), "{said}");
+    }
+}

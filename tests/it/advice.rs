@@ -1,0 +1,144 @@
+//! What people are told beside an answer follows what happened, and is not said where it is of no use.
+
+use std::process::Stdio;
+
+use proto::identity::Role;
+use proto_types::Code;
+use rustix::process::{Pid, Signal, kill_process};
+use tests::cli::Done;
+use tests::wait::until_so;
+use tests::{Agent, Cli, Shared};
+
+use crate::enroll::text;
+
+async fn for_people(cli: &Cli, words: &[&str]) -> Done {
+    Cli::finish(cli.command_for_people(words)).await
+}
+
+#[tokio::test]
+async fn advice_on_origin_and_freshness_ends_when_this_machine_knows_the_cluster() {
+    let fleet = Shared::fleet().await;
+    let (source, cluster) = (fleet.scratch("source"), fleet.cluster());
+    let agent = Agent::enrol(&fleet, cluster, &source, &[]).await;
+    let mut moments = Vec::new();
+    for content in ["soup", "stew"] {
+        std::fs::write(source.join("menu"), content).expect("written");
+        let point = format!("{cluster}@{}", agent.backup().await);
+        let shown = agent.cli.json(&["backup", "show", &point]).await;
+        moments.push(tests::agent::text(&shown, "committed"));
+    }
+    let viewer = fleet.operator(Role::Viewer);
+    let cli = Cli::for_fleet(&fleet.scratch("laptop"), &fleet.addresses(), viewer.files());
+    let (key, out) = (fleet.recovery_files(), fleet.scratch("out"));
+    let unproven = async |at: &str| {
+        let which = ["restore", "--cluster", cluster, "--at", at, "--dry-run"];
+        let words = [&which[..], &["--to", text(&out), "--recovery-key", text(&key)]].concat();
+        let told = for_people(&cli, &words).await.success().stderr;
+        ["origin: unproven", "freshness: unproven"].map(|words| told.contains(words))
+    };
+    assert_eq!(unproven(&moments[1]).await, [true, true]);
+
+    let pin = async |fingerprint: &str| {
+        cli.run(&["cluster", "pin", cluster, "--fingerprint", fingerprint]).await
+    };
+    pin(&"ab".repeat(32)).await.assert_refused("another key", Code::WrongKey, &["pin nothing"]);
+    assert_eq!(unproven(&moments[1]).await, [true, true]);
+    let keys = cli.json(&["agent", "keys", "--dir", text(agent.directory())]).await;
+    let _ = pin(&tests::agent::text(&keys, "signing_key_fingerprint")).await.success();
+    assert_eq!(unproven(&moments[1]).await, [false, true], "the first that it opens");
+    assert_eq!(unproven(&moments[1]).await, [false, false]);
+    assert_eq!(unproven(&moments[0]).await, [false, false], "an earlier moment");
+}
+
+#[tokio::test]
+async fn advice_names_the_cluster_that_was_meant_and_a_label_that_is_two() {
+    let fleet = Shared::fleet().await;
+    let name = format!("lighthouse-{}", fleet.cluster());
+    let agent = Agent::enrol(&fleet, &name, &fleet.scratch("source"), &[]).await;
+    let newest = format!("{name}@{}", agent.backup().await);
+    let (cli, typo) = (&agent.cli, name.replace("light", "ligt"));
+    for words in
+        [&["backup", "list", "--cluster", &typo][..], &["backup", "show", &format!("{typo}@1")]]
+    {
+        until_so("what was meant is named", async || {
+            let said = for_people(cli, words).await.stderr;
+            assert_eq!(said.matches("cluster list").count(), 1, "{said}");
+            said.contains(&format!("help: did you mean {name}? "))
+        })
+        .await;
+    }
+    let said = for_people(cli, &["backup", "show", &format!("{name}@99")]).await.stderr;
+    assert_eq!(said.matches("backup list").count(), 1, "{said}");
+
+    // A point is named as for `backup show`, or by its cluster.
+    for (which, file) in [(&newest, "point.srx"), (&name, "newest.srx")] {
+        let file = fleet.scratch("files").join(file);
+        let exported = cli.json(&["backup", "export", which, "--out", text(&file)]).await;
+        assert_eq!(exported["point"], *newest);
+    }
+
+    // Tables have local times.
+    let _ = cli.json(&["backup", "hold", &newest, "--until", "2033-06-30T10:00:00Z"]).await;
+    let mut holds = cli.command_for_people(&["backup", "holds"]);
+    holds.env("TZ", "XXX-2");
+    let holds = Cli::finish(holds).await.success().stdout;
+    assert!(holds.contains("2033-06-30 12:00:00"), "{holds}");
+
+    let (new, key) = (format!("buoy-{}", fleet.cluster()), "ab".repeat(32));
+    for verb in [
+        &["cluster", "register", &new, "--signing-key", &key][..],
+        &["cluster", "enroll", "unused"],
+        &["cluster", "token", "create", "--count", "1"],
+    ] {
+        for (label, is_told) in [("a=b,c=d", true), ("city=Berlin, Mitte", false)] {
+            let said = for_people(cli, &[verb, &["--label", label]].concat()).await.stderr;
+            assert_eq!(said.contains("--label makes one label"), is_told, "{verb:?}: {said}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn advice_of_a_backup_that_is_interrupted_or_loses_its_agent_is_about_the_agent() {
+    let fleet = Shared::fleet().await;
+    let place = fleet.scratch("source");
+    let (begun, go) = (place.join("begun"), place.join("go"));
+    // A source that is read for as long as the test wants.
+    let script = format!(
+        "touch {begun:?}; while [ -e {begun:?} ] && [ ! -e {go:?} ]; do sleep 0.05; done; echo data"
+    );
+    let tables =
+        format!("[[sources]]\nkind = \"command\"\ncommand = [\"sh\", \"-c\", {script:?}]\n");
+    let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &place, &tables).await;
+    let (cli, config) = (agent.cli.clone(), agent.config());
+    let begin = async || {
+        let mut now = cli.command_for_people(&["backup", "now", "--config", text(&config)]);
+        now.stdout(Stdio::null()).stderr(Stdio::piped());
+        let child =
+            tokio::process::Command::from(now).kill_on_drop(true).spawn().expect("it starts");
+        until_so("the source is read", async || begun.exists()).await;
+        child
+    };
+    let said = async |child: tokio::process::Child| {
+        String::from_utf8(child.wait_with_output().await.expect("it ends").stderr).expect("UTF-8")
+    };
+
+    let child = begin().await;
+    let id = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("it runs");
+    kill_process(id, Signal::TERM).expect("an own process gets signals");
+    let told = said(child).await;
+    assert!(told.contains("a backup that the agent has begun goes on"), "{told}");
+    std::fs::write(&go, "").expect("written");
+    let list = ["backup", "list", "--cluster", fleet.cluster()];
+    until_so("as was said", async || cli.json(&list).await[0]["sequence"] == 1).await;
+    until_so("the agent is free", async || agent.try_backup().await.exit == 0).await;
+
+    for file in [&go, &begun] {
+        std::fs::remove_file(file).expect("removed");
+    }
+    let child = begin().await;
+    agent.kill();
+    std::fs::remove_file(&begun).expect("removed");
+    let told = said(child).await;
+    assert!(told.starts_with("error[UNAVAILABLE]: the agent ended"), "{told}");
+    assert!(!told.contains("coordinator"), "{told}");
+}

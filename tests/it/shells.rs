@@ -1,0 +1,126 @@
+//! Completion in real shells, on a terminal, with the names of a real fleet; and with a fleet that is away.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use proto::identity::Role;
+use tests::skip::{shells, skip};
+use tests::wait::until_so;
+use tests::{Agent, Cli, Shared};
+
+use crate::enroll::text;
+
+/// A program at home in a directory, which finds ours by its name.
+fn at_home(program: &str, home: &Path) -> Command {
+    let ours = tests::binary::strongroom();
+    let path = format!("{}:/usr/bin:/bin", text(ours.parent().expect("a directory")));
+    let mut command = Command::new(program);
+    command.env_clear().env("PATH", path).env("HOME", home).env("TERM", "dumb").current_dir(home);
+    command
+}
+
+/// What lines have become after a Tab at the end of each.
+async fn completed(shell: &str, home: &Path, lines: &[String]) -> Vec<String> {
+    let (start, first) = match shell {
+        "bash" => ("bash --norc -i", "source <(strongroom completion bash)"),
+        // As the packages have it.
+        _ => (
+            "zsh -f -i",
+            "strongroom completion zsh > _strongroom; fpath+=$PWD; autoload compinit; compinit -uD; bindkey -e",
+        ),
+    };
+    let typed: String = lines.iter().map(|line| format!("{line}\t\x01echo >> lines \n")).collect();
+    let mut script = at_home("script", home);
+    script.args(["-qec", start, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::null());
+    let mut child = script.spawn().expect("it starts");
+    let mut keys = child.stdin.take().expect("a pipe");
+    write!(keys, "{first}; : > lines\n{typed}exit\n").expect("typed");
+    until_so("the shell ends", async || child.try_wait().expect("a child").is_some()).await;
+    let lines = std::fs::read_to_string(home.join("lines")).expect("written");
+    lines.lines().map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn shells_complete_verbs_options_paths_clusters_and_points() {
+    if let Err(why) = shells() {
+        return skip("shells_complete_*", &why);
+    }
+    let fleet = Shared::fleet().await;
+    let name = format!("quay-{}-east", fleet.cluster());
+    let agent = Agent::enrol(&fleet, &name, &fleet.scratch("source"), &[]).await;
+    for _ in 0..2 {
+        agent.backup().await;
+    }
+    let home = fleet.scratch("home");
+    let viewer = fleet.operator(Role::Viewer);
+    // The first of them is away.
+    let addresses = [vec!["127.0.0.1:1".to_owned()], fleet.addresses()].concat();
+    let _ = Cli::for_fleet(&home.join(".config/strongroom"), &addresses, viewer.files());
+    std::fs::write(home.join("my kek.key"), "").expect("written");
+
+    let begun = name.trim_end_matches("east");
+    let cases = [
+        ("bac".to_owned(), "backup".to_owned()),
+        ("help backup sh".to_owned(), "help backup show".to_owned()),
+        ("restore --on-c".to_owned(), "restore --on-conflict".to_owned()),
+        ("restore --on-conflict ov".to_owned(), "restore --on-conflict overwrite".to_owned()),
+        ("restore --kek my".to_owned(), "restore --kek my kek.key".to_owned()),
+        ("explain NO_SP".to_owned(), "explain NO_SPACE".to_owned()),
+        (format!("cluster label {begun}"), format!("cluster label {name}")),
+        (format!("restore --cluster={begun}"), format!("restore --cluster={name}")),
+        (format!("backup show {begun}"), format!("backup show {name}@")),
+        (format!("backup diff {name}@1 {name}@2"), format!("backup diff {name}@1 {name}@2")),
+        (
+            format!("restore --cluster {name} --point q"),
+            format!("restore --cluster {name} --point {name}@"),
+        ),
+    ];
+    let typed: Vec<String> = cases.iter().map(|case| format!("strongroom {}", case.0)).collect();
+    let wanted: Vec<String> = cases.iter().map(|case| format!("strongroom {}", case.1)).collect();
+    for shell in ["bash", "zsh"] {
+        // A machine under load may take longer than a Tab waits.
+        let mut got = Vec::new();
+        for _ in 0..5 {
+            if got != wanted {
+                got = completed(shell, &home, &typed).await;
+            }
+        }
+        assert_eq!(got, wanted, "{shell}");
+    }
+    let asked = format!(
+        "strongroom completion fish | source; complete -C 'strongroom backup show {name}@'"
+    );
+    until_so("fish offers the points, newest first", async || {
+        let mut fish = at_home("fish", &home);
+        fish.args(["--no-config", "-c", &asked]);
+        let offered = Cli::finish(fish).await.success().stdout;
+        let points =
+            offered.lines().filter_map(|line| line.split_once('\t')).map(|(point, _)| point);
+        points.eq([format!("{name}@2"), format!("{name}@1")])
+    })
+    .await;
+    // Bash replaces only what follows the `@`, or begins with it.
+    until_so("bash is offered what it replaces", async || {
+        let mut asks = at_home("strongroom", &home);
+        let line = format!("strongroom backup show {name}@");
+        asks.env("STRONGROOM_COMPLETE", "bash").args(["--", &line, "@"]);
+        Cli::finish(asks).await.stdout == "@2\n@1\n"
+    })
+    .await;
+
+    // One that takes the connection and says nothing, one that refuses it, and no directory at all.
+    let mute = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let away = [mute.local_addr().expect("an address").to_string(), "127.0.0.1:1".to_owned()];
+    let _ = Cli::for_fleet(&home.join("away"), &away, viewer.files());
+    for directory in ["~/away", "nowhere"] {
+        let mut asks = at_home("strongroom", &home);
+        let line = format!("strongroom --operator-dir {directory} restore --cluster ");
+        asks.env("STRONGROOM_COMPLETE", "bash").args(["--", &line, ""]);
+        let since = Instant::now();
+        let done = Cli::finish(asks).await;
+        assert_eq!((done.exit, &*done.stdout, &*done.stderr), (0, "", ""), "{directory}");
+        assert!(since.elapsed() < Duration::from_secs(8), "not as long as a verb waits");
+    }
+}
