@@ -53,6 +53,9 @@ impl Points {
     pub(crate) fn add(&self, point: SeenPoint) {
         let mut state = self.state();
         let is_proved = point.manifest.proofs.iter().all(|proof| proof.state == ProofState::Proved);
+        if is_proved && !point.manifest.proofs.is_empty() {
+            crate::telemetry::proved(point.committed);
+        }
         // The changes of a cluster would make an old export look young.
         if is_proved && !point.is_partial {
             state.proved = state.proved.max(Some(point.committed));

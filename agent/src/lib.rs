@@ -43,3 +43,4 @@ pub use meant::meant;
 pub use opened::{OpenedPoint, Opener};
 pub use run::{AgentError, run};
 pub use sources::kubernetes;
+pub use telemetry::METRICS;

@@ -255,6 +255,7 @@ impl Local {
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
         self.note(|status| status.busy = true);
+        let began = self.env.clock.elapsed_millis();
         let running = async {
             self.attendance.require().await?;
             engine.run(request, progress).await
@@ -263,6 +264,7 @@ impl Local {
             result = running => result,
             () = self.stop.cancelled() => Err(BackupError::Interrupted),
         };
+        let took_ms = self.env.clock.elapsed_millis().saturating_sub(began);
         self.disk.note(&result);
         let is_fleet_away = match &result {
             // It may answer, and not be able to keep anything.
@@ -289,7 +291,7 @@ impl Local {
                 }
             };
         });
-        crate::telemetry::backup_ended(&result, &self.failures);
+        crate::telemetry::backup_ended(&result, took_ms, &self.failures);
         result
     }
 }

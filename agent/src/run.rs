@@ -120,6 +120,7 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
             tokio::select! {
                 () = renewal::keep(&env, &files, &tls, ask, look) => {}
                 () = reload::follow(&env, &files, &tls) => {}
+                () = telemetry::follow(&env, &tls) => {}
                 () = reenrolled::follow(&env, &files, &tls, &client, &taken_over) => {}
             }
         }
@@ -127,7 +128,8 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
     let socket = config.socket.clone();
     let cluster = config.cluster.clone();
     if let Some(address) = config.metrics_listen {
-        telemetry::install(address).map_err(|source| AgentError::Metrics { address, source })?;
+        telemetry::install(address, &cluster)
+            .map_err(|source| AgentError::Metrics { address, source })?;
     }
     let (directory, place) = (home.instance(), home.place()?);
     let attendance = Attendance::new(client.clone(), env.clone(), directory, place);

@@ -1,34 +1,98 @@
 //! What the agent tells its operator by itself: one function per fact, log line and counters
 //! together. No paths and no ids in labels.
 
-use proto::v1;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use proto_types::{Code, Sequence};
+use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
+use metrics_exporter_prometheus::{BuildError, PrometheusBuilder};
+use proto::env::Env;
+use proto::metric::{
+    BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, MetricKind, PROCESS_EVERY, SECONDS, as_f64, seconds,
+};
+use proto::tls::TlsMaterial;
+use proto::v1;
+use proto_types::{Code, LogTime, Sequence};
 
 use crate::backup::BackupError;
 use crate::waits::Waits;
 
-const BACKUPS_TOTAL: &str = "strongroom_agent_backups_total";
-const UPLOADED_BYTES_TOTAL: &str = "strongroom_agent_uploaded_bytes_total";
+proto::metric_names! {
+    /// All metrics of an agent, beside those that it has in common with coordinators.
+    METRICS;
+    BACKUPS_TOTAL Counter "strongroom_agent_backups_total" "Backups, by result (committed, failed).";
+    BACKUP_SECONDS Histogram "strongroom_agent_backup_seconds" "Duration of backups, by `member_cluster` and result (committed, failed).";
+    UPLOADED_BYTES_TOTAL Counter "strongroom_agent_uploaded_bytes_total" "Sealed bytes of committed points.";
+    GOOD_TIME Gauge "strongroom_agent_last_good_backup_timestamp_seconds" "When the last point was committed of which every source is proved, by `member_cluster`; 0 while the agent knows of none.";
+    GOOD_SECONDS Gauge "strongroom_agent_last_good_backup_duration_seconds" "How long that backup took; like the next three absent until this process has made one.";
+    GOOD_BYTES Gauge "strongroom_agent_last_good_backup_bytes" "Bytes of all items of that point, in clear.";
+    GOOD_ADDED Gauge "strongroom_agent_last_good_backup_added_bytes" "Sealed bytes that that point added.";
+    GOOD_ITEMS Gauge "strongroom_agent_last_good_backup_items" "Items of that point.";
+    AUTO_RESTORES_TOTAL Counter "strongroom_agent_auto_restores_total" "Restores of controllers that came back empty, by result (restored, failed).";
+}
 
-const AUTO_RESTORES_TOTAL: &str = "strongroom_agent_auto_restores_total";
+/// The cluster's name. A process has one recorder, and so one agent that is told of.
+static CLUSTER: OnceLock<String> = OnceLock::new();
+
+/// Not `cluster`: scrapers give targets a label of that name, which would take its place.
+fn member() -> (&'static str, String) {
+    ("member_cluster", CLUSTER.get().cloned().unwrap_or_default())
+}
 
 /// Installs the recorder and serves `/metrics` on this address.
 ///
 /// # Errors
 /// When the address is taken or there is a recorder already.
-pub(crate) fn install(
-    address: std::net::SocketAddr,
-) -> Result<(), metrics_exporter_prometheus::BuildError> {
-    metrics_exporter_prometheus::PrometheusBuilder::new().with_http_listener(address).install()?;
+pub(crate) fn install(address: std::net::SocketAddr, cluster: &str) -> Result<(), BuildError> {
+    PrometheusBuilder::new().with_http_listener(address).set_buckets(&SECONDS)?.install()?;
+    CLUSTER.get_or_init(|| cluster.to_owned());
+    for metric in METRICS.iter().chain(COMMON) {
+        match metric.kind {
+            MetricKind::Counter => describe_counter!(metric.name, metric.help),
+            MetricKind::Gauge => describe_gauge!(metric.name, metric.help),
+            MetricKind::Histogram => describe_histogram!(metric.name, metric.help),
+        }
+    }
+    let version = ("version", env!("CARGO_PKG_VERSION").to_owned());
+    gauge!(BUILD_INFO.name, &[member(), ("program", "agent".to_owned()), version]).set(1.0);
     // There from the first look on, so that a rate over them begins at the first failure.
     for result in ["committed", "failed"] {
-        metrics::counter!(BACKUPS_TOTAL, "result" => result).increment(0);
+        counter!(BACKUPS_TOTAL, "result" => result).increment(0);
+        let _ = histogram!(BACKUP_SECONDS, &[member(), ("result", result.to_owned())]);
     }
     for result in ["restored", "failed"] {
-        metrics::counter!(AUTO_RESTORES_TOTAL, "result" => result).increment(0);
+        counter!(AUTO_RESTORES_TOTAL, "result" => result).increment(0);
     }
+    counter!(UPLOADED_BYTES_TOTAL).increment(0);
+    proved(LogTime::ZERO);
     Ok(())
+}
+
+/// Keeps fresh what is told of the process and of its certificate, where metrics are served; until dropped.
+pub(crate) async fn follow(env: &Env, tls: &TlsMaterial) {
+    if CLUSTER.get().is_none() {
+        return std::future::pending().await;
+    }
+    let began = env.clock.now();
+    loop {
+        let labels = [member(), ("party", "agent".to_owned())];
+        gauge!(CERTIFICATE_EXPIRY.name, &labels).set(seconds(tls.facts().ends));
+        let told = env.blocking("read-process", move || proto::metric::process(began)).await;
+        for (metric, value) in told.unwrap_or_default() {
+            match metric.kind {
+                MetricKind::Counter => counter!(metric.name).absolute(value),
+                MetricKind::Gauge | MetricKind::Histogram => gauge!(metric.name).set(as_f64(value)),
+            }
+        }
+        tokio::time::sleep(PROCESS_EVERY).await;
+    }
+}
+
+/// A point of which every source is proved was committed then: just now, or before this process began.
+pub(crate) fn proved(committed: LogTime) {
+    static NEWEST_MS: AtomicU64 = AtomicU64::new(0);
+    let before = NEWEST_MS.fetch_max(committed.as_millis(), Ordering::Relaxed);
+    gauge!(GOOD_TIME, &[member()]).set(seconds(committed.max(LogTime::from_millis(before))));
 }
 
 /// A controller came back without its objects, and the agent begins to restore them.
@@ -46,12 +110,12 @@ pub(crate) fn controller_restored(
     let point = point.get();
     match result {
         Ok((objects, unlike, safety)) => {
-            metrics::counter!(AUTO_RESTORES_TOTAL, "result" => "restored").increment(1);
+            counter!(AUTO_RESTORES_TOTAL, "result" => "restored").increment(1);
             let safety = safety.get();
             tracing::warn!(controller, point, objects, unlike, safety, "controller_restored");
         }
         Err(code) => {
-            metrics::counter!(AUTO_RESTORES_TOTAL, "result" => "failed").increment(1);
+            counter!(AUTO_RESTORES_TOTAL, "result" => "failed").increment(1);
             // Its words may name objects (invariant K1).
             tracing::error!(controller, point, %code, "controller_restore_failed");
         }
@@ -59,30 +123,46 @@ pub(crate) fn controller_restored(
 }
 
 /// A backup ended. `failures` are those before it: one that fails like them is not news each time.
-pub(crate) fn backup_ended(result: &Result<v1::Point, BackupError>, failures: &Waits) {
+pub(crate) fn backup_ended(
+    result: &Result<v1::Point, BackupError>,
+    took_ms: u64,
+    failures: &Waits,
+) {
+    let word = if result.is_ok() { "committed" } else { "failed" };
+    let took = as_f64(took_ms) / 1000.0;
+    counter!(BACKUPS_TOTAL, "result" => word).increment(1);
+    histogram!(BACKUP_SECONDS, &[member(), ("result", word.to_owned())]).record(took);
     match result {
         Ok(point) => {
             failures.is_over();
-            metrics::counter!(BACKUPS_TOTAL, "result" => "committed").increment(1);
-            metrics::counter!(UPLOADED_BYTES_TOTAL).increment(point.added_bytes);
-            let proved = i32::from(v1::ProofState::Proved);
+            counter!(UPLOADED_BYTES_TOTAL).increment(point.added_bytes);
+            let not_proved = point.proofs.iter().filter(|p| p.state() != v1::ProofState::Proved);
+            let not_proved = not_proved.count();
+            if not_proved == 0 && !point.proofs.is_empty() {
+                proved(LogTime::from_millis(point.committed_ms));
+                for (name, value) in [
+                    (GOOD_SECONDS, took),
+                    (GOOD_BYTES, as_f64(point.logical_bytes)),
+                    (GOOD_ADDED, as_f64(point.added_bytes)),
+                    (GOOD_ITEMS, as_f64(point.items)),
+                ] {
+                    gauge!(name, &[member()]).set(value);
+                }
+            }
             tracing::info!(
                 sequence = point.sequence,
                 items = point.items,
                 added_bytes = point.added_bytes,
                 unchanged = point.unchanged,
-                sources_not_proved = point.proofs.iter().filter(|p| p.state != proved).count(),
+                sources_not_proved = not_proved,
                 "backup_committed"
             );
         }
-        Err(error) => {
-            metrics::counter!(BACKUPS_TOTAL, "result" => "failed").increment(1);
-            match failures.news(error.code()) {
-                Some(seconds) => {
-                    tracing::error!(code = %error.code(), %error, seconds, "backup_failed");
-                }
-                None => tracing::debug!(code = %error.code(), %error, "backup_failed"),
+        Err(error) => match failures.news(error.code()) {
+            Some(seconds) => {
+                tracing::error!(code = %error.code(), %error, seconds, "backup_failed");
             }
-        }
+            None => tracing::debug!(code = %error.code(), %error, "backup_failed"),
+        },
     }
 }

@@ -17,7 +17,6 @@ use crate::config::Config;
 use crate::keeper;
 use crate::key_care;
 use crate::membership;
-use crate::overview::Overview;
 use crate::raft::RaftNode;
 use crate::redundancy;
 use crate::retention;
@@ -34,7 +33,6 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
     let mut has_lost_majority = false;
     let mut absent = AbsentWatch::default();
     let mut silence = SilenceWatch::default();
-    let mut overview = Overview::default();
     loop {
         let status = raft.status();
         if status.leader != leader {
@@ -47,9 +45,6 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
         if std::mem::replace(&mut has_lost_majority, is_lost) != is_lost && status.is_leader {
             telemetry::majority_lost(is_lost);
         }
-        let leads = status.is_leader && majority == Some(true);
-        telemetry::raft_status(&status, leads, state.level());
-        overview.tell(&state);
         silence.follow(&state);
         if status.is_leader
             && let Err(error) = round(config, authority, raft, &mut absent, &mut silence).await

@@ -1,77 +1,257 @@
-//! What metrics tell of clusters and findings, from the state as this node has applied it: whom an alert has to
-//! wake somebody for.
+//! Keeps the metrics fresh that nothing counts as it happens: where this node stands, its disk and its process, and
+//! the clusters and findings of the state as it has applied it. Only where metrics are served.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coordinator_core::State;
-use proto_types::Severity;
-use tokio::time::Instant;
+use coordinator_core::{PartyId, Scope, State};
+use proto::tls::TlsMaterial;
+use proto_types::{ClusterId, LogTime, NodeId, Severity};
 
+use crate::attendance::Attendance;
+use crate::service::Shared;
 use crate::telemetry;
 
-/// Between two looks: points are minutes apart, and a fleet may have thousands of clusters.
-const EVERY: Duration = Duration::from_secs(10);
-/// Points that are looked through for a proved one, in each cluster.
-const LOOK_BACK_MAX: usize = 1000;
+/// Between two looks at Raft.
+const RAFT_EVERY: Duration = Duration::from_millis(500);
+/// Between two looks at the disk, and at least between two at the state.
+const EVERY: Duration = Duration::from_secs(1);
+/// A look at the state goes through all points and bundles: it is to take a hundredth of the time,
+const REST_PER_WORK: u32 = 99;
+/// and still to be news.
+const REST_MAX: Duration = Duration::from_secs(120);
+/// Agents choose the kinds of their findings, and a series never ends: so many are told apart for each cluster.
+const KINDS_MAX: usize = 128;
+/// The kind of all beyond them.
+const OTHER: &str = "other";
 
-const SEVERITIES: [Severity; 3] = [Severity::Info, Severity::Warning, Severity::Critical];
+/// In the order in which they are counted.
+pub(crate) const SEVERITIES: [Severity; 3] =
+    [Severity::Info, Severity::Warning, Severity::Critical];
 
-/// Remembers what it told, so that a cluster that is gone stops being alerted of.
+/// Tells it anew, again and again, until dropped.
+pub(crate) async fn tell(shared: &Shared, tls: &TlsMaterial) {
+    if shared.config.metrics_listen.is_none() {
+        return std::future::pending().await;
+    }
+    futures::join!(of_raft(shared), of_node(shared, tls), of_process(shared), of_state(shared));
+}
+
+async fn of_raft(shared: &Shared) {
+    let raft = &shared.raft;
+    loop {
+        let status = raft.status();
+        let figures = raft.leader_figures();
+        let leads = status.is_leader && figures.has_majority(raft.patience()) == Some(true);
+        telemetry::raft_times(shared.env.clock.now(), &status, &figures);
+        telemetry::raft_status(&status, leads, raft.local().state.level());
+        let ready = status.voters.iter().filter(|node| status.is_leader && raft.is_ready(**node));
+        let has_leader = if status.is_leader { leads } else { raft.hears_a_leader() };
+        telemetry::voters(has_leader, status.voters.len() as u64, ready.count() as u64);
+        tokio::time::sleep(RAFT_EVERY).await;
+    }
+}
+
+async fn of_node(shared: &Shared, tls: &TlsMaterial) {
+    loop {
+        let authority = shared.authority.as_ref().map(|authority| authority.intermediate().ends());
+        telemetry::certificates(tls.facts().ends, authority);
+        shared.keeper.tell_of_disk(shared.config.limits.disk_reserve_bytes).await;
+        tokio::time::sleep(EVERY).await;
+    }
+}
+
+async fn of_process(shared: &Shared) {
+    let began = shared.env.clock.now();
+    loop {
+        let told = shared.env.blocking("read-process", move || proto::metric::process(began)).await;
+        telemetry::process(&told.unwrap_or_default());
+        tokio::time::sleep(proto::metric::PROCESS_EVERY).await;
+    }
+}
+
+async fn of_state(shared: &Shared) {
+    let mut overview = Overview::default();
+    loop {
+        let began = shared.env.clock.elapsed_millis();
+        let parts = shared.clone();
+        let look = move || {
+            let (state, clock) = (parts.raft.local().state, &parts.env.clock);
+            let heard = |id| heard(&parts.attendance, id, clock.now(), clock.elapsed_millis());
+            for (name, figures) in overview.clusters(&state, heard) {
+                telemetry::cluster(&name, figures.as_ref());
+            }
+            for (which, count) in overview.findings(&state) {
+                telemetry::findings_standing(&which, count);
+            }
+            for severity in SEVERITIES {
+                let found = state.findings().filter(|(_, finding)| finding.severity == severity);
+                telemetry::findings(severity, found.count() as u64);
+            }
+            let saved = state.last_good_snapshot().map(|row| row.ended);
+            telemetry::snapshot_time(parts.config.snapshots.is_some(), saved);
+            overview
+        };
+        overview = shared.env.blocking("overview", look).await.unwrap_or_default();
+        let took = Duration::from_millis(shared.env.clock.elapsed_millis().saturating_sub(began));
+        tokio::time::sleep((took * REST_PER_WORK).clamp(EVERY, REST_MAX)).await;
+    }
+}
+
+/// When an agent of this cluster last said here that it runs.
+fn heard(attendance: &Attendance, id: ClusterId, now: LogTime, now_ms: u64) -> Option<LogTime> {
+    let silent_ms = attendance.of(id, now_ms).iter().map(|agent| agent.silent_ms).min()?;
+    Some(LogTime::from_millis(now.as_millis().saturating_sub(silent_ms)))
+}
+
+/// What is told of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ClusterFigures {
+    pub(crate) registered: LogTime,
+    /// When the newest point was committed that is proved, and of which no bundle is lost.
+    pub(crate) proved: Option<LogTime>,
+    pub(crate) points: u64,
+    pub(crate) stored_bytes: u64,
+    /// By [`SEVERITIES`].
+    pub(crate) findings: [u64; 3],
+    pub(crate) agent_seen: Option<LogTime>,
+    /// Where the fleet gave the agent its certificate, and has not revoked it.
+    pub(crate) certificate_ends: Option<LogTime>,
+}
+
+/// Whose findings they are.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Whose {
+    Fleet,
+    Node(NodeId),
+    Cluster(String),
+}
+
+/// Findings that are counted together.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Standing {
+    pub(crate) whose: Whose,
+    pub(crate) kind: String,
+    pub(crate) severity: Severity,
+}
+
+/// Remembers what it told, so that what is gone stops being alerted of. Pure.
 #[derive(Debug, Default)]
-pub(crate) struct Overview {
-    looked: Option<Instant>,
+struct Overview {
     clusters: BTreeSet<String>,
+    standing: BTreeSet<Standing>,
+    kinds: BTreeMap<Whose, BTreeSet<String>>,
 }
 
 impl Overview {
-    /// Tells it anew, now and then.
-    pub(crate) fn tell(&mut self, state: &State) {
-        if self.looked.is_some_and(|at| at.elapsed() < EVERY) {
-            return;
+    /// By name; once without figures when it is gone.
+    fn clusters(
+        &mut self,
+        state: &State,
+        heard: impl Fn(ClusterId) -> Option<LogTime>,
+    ) -> BTreeMap<String, Option<ClusterFigures>> {
+        let mut stored: BTreeMap<ClusterId, u64> = BTreeMap::new();
+        for (_, row) in state.bundles() {
+            *stored.entry(row.facts.cluster).or_default() += row.facts.bytes;
         }
-        self.looked = Some(Instant::now());
-        for (cluster, seconds) in self.newest_points(state) {
-            telemetry::newest_point(cluster, seconds);
+        let before = std::mem::take(&mut self.clusters);
+        let mut told: BTreeMap<_, _> = before.into_iter().map(|name| (name, None)).collect();
+        for cluster in state.clusters() {
+            let id = cluster.id;
+            let findings = |severity| {
+                let all = state.findings_of(Scope::Cluster(id));
+                all.filter(|(_, finding)| finding.severity == severity).count() as u64
+            };
+            let party = state.party(&PartyId::Agent(id)).filter(|party| !party.is_revoked());
+            let figures = ClusterFigures {
+                registered: cluster.registered,
+                proved: state.newest_proved_point(&id).map(|point| point.committed),
+                points: state.points(&id).count() as u64,
+                stored_bytes: stored.get(&id).copied().unwrap_or_default(),
+                findings: SEVERITIES.map(findings),
+                agent_seen: heard(id).max(state.newest_point(&id).map(|point| point.committed)),
+                certificate_ends: party.map(|party| party.ends).filter(|at| *at > LogTime::ZERO),
+            };
+            self.clusters.insert(cluster.name.clone());
+            told.insert(cluster.name.clone(), Some(figures));
         }
-        for severity in SEVERITIES {
-            let found = state.findings().filter(|(_, finding)| finding.severity == severity);
-            telemetry::findings(severity, found.count() as u64);
-        }
+        told
     }
 
-    /// When each cluster's newest proved point was committed, or where there is none the cluster registered, in
-    /// seconds since 1970; no number once it is gone.
-    fn newest_points(&mut self, state: &State) -> BTreeMap<String, f64> {
-        let newest = state.clusters().map(|cluster| {
-            let mut points = state.points(&cluster.id).rev().take(LOOK_BACK_MAX);
-            let is_whole = |point| state.bundles_of(point).all(|(_, row)| !row.is_nowhere());
-            let proved = points.find(|point| point.is_proved() && is_whole(point));
-            let since = proved.map_or(cluster.registered, |point| point.committed);
-            (cluster.name.clone(), telemetry::seconds(since))
-        });
-        let newest: BTreeMap<String, f64> = newest.collect();
-        let now = newest.keys().cloned().collect();
-        let before = std::mem::replace(&mut self.clusters, now);
-        let gone = before.into_iter().filter(|name| !newest.contains_key(name));
-        let gone: Vec<(String, f64)> = gone.map(|name| (name, f64::NAN)).collect();
-        newest.into_iter().chain(gone).collect()
+    /// How many stand; once 0 when the last of them has ended.
+    fn findings(&mut self, state: &State) -> BTreeMap<Standing, u64> {
+        let before = std::mem::take(&mut self.standing);
+        let mut told: BTreeMap<_, _> = before.into_iter().map(|which| (which, 0)).collect();
+        for (key, finding) in state.findings() {
+            let whose = match key.scope {
+                Scope::Fleet => Whose::Fleet,
+                Scope::Node(node) => Whose::Node(node),
+                Scope::Cluster(id) => state
+                    .cluster(&id)
+                    .map_or(Whose::Fleet, |cluster| Whose::Cluster(cluster.name.clone())),
+            };
+            let kinds = self.kinds.entry(whose.clone()).or_default();
+            if kinds.len() < KINDS_MAX {
+                kinds.insert(key.kind.clone());
+            }
+            let kind = kinds.get(&key.kind).map_or(OTHER, String::as_str).to_owned();
+            let which = Standing { whose, kind, severity: finding.severity };
+            self.standing.insert(which.clone());
+            *told.entry(which).or_default() += 1;
+        }
+        told
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use coordinator_core::{ClearFinding, Command, FindingKey, RaiseFinding};
+
     use super::*;
+    use crate::authority::tests::run_at;
+
+    /// A fleet with the cluster `c1`, which has points, and none that is proved and whole.
+    fn fleet() -> State {
+        let fixture: &[u8] = include_bytes!("../tests/fixtures/v4.snapshot");
+        crate::snapshot_file::inspect(fixture).unwrap().state
+    }
 
     #[test]
-    fn metrics_give_each_clusters_newest_proved_point_and_no_number_once_it_is_gone() {
-        let fixture: &[u8] = include_bytes!("../tests/fixtures/v4.snapshot");
-        let state = crate::snapshot_file::inspect(fixture).unwrap().state;
-        let mut overview = Overview::default();
-        assert_eq!(overview.newest_points(&state), [("c1".to_owned(), 1000.0)].into());
+    fn metrics_give_each_clusters_figures_and_none_once_it_is_gone() {
+        let (state, mut overview) = (fleet(), Overview::default());
+        let told = overview.clusters(&state, |_| None).remove("c1").flatten().unwrap();
+        let newest = Some(LogTime::from_millis(1_000_000));
+        assert_eq!((told.proved, Some(told.registered), told.agent_seen), (None, newest, newest));
+        let bytes: u64 = state.bundles().map(|(_, row)| row.facts.bytes).sum();
+        assert_eq!((told.points, told.stored_bytes), (state.status()[0].points, bytes));
+        let later = Some(LogTime::from_millis(2_000_000));
+        let told = overview.clusters(&state, |_| later).remove("c1").flatten().unwrap();
+        assert_eq!((told.proved, told.agent_seen), (None, later));
 
-        let gone = overview.newest_points(&State::default());
-        assert!(gone.len() == 1 && gone["c1"].is_nan(), "{gone:?}");
-        assert_eq!(overview.newest_points(&State::default()), BTreeMap::new());
+        let gone = overview.clusters(&State::default(), |_| None);
+        assert_eq!(gone, [("c1".to_owned(), None)].into());
+        assert_eq!(overview.clusters(&State::default(), |_| None), BTreeMap::new());
+    }
+
+    #[test]
+    fn metrics_count_findings_by_kind_and_an_agent_cannot_make_series_without_end() {
+        let (mut state, mut overview) = (fleet(), Overview::default());
+        let (scope, now) = (Scope::Cluster(state.clusters().next().unwrap().id), state.log_time());
+        let mut series = BTreeSet::new();
+        for number in 0..2 * KINDS_MAX {
+            let key = FindingKey { scope, kind: format!("made-up-{number}"), subject: "".into() };
+            let (message, remedy) = ("m".to_owned(), "r".to_owned());
+            let raise =
+                RaiseFinding { key: key.clone(), severity: Severity::Info, message, remedy };
+            run_at(&mut state, now, Command::RaiseFinding(raise));
+            let is_it = |which: &Standing| which.kind == key.kind || which.kind == OTHER;
+            let told = overview.findings(&state).into_iter().find(|(which, _)| is_it(which));
+            let (which, count) = told.unwrap();
+            assert_eq!((&which.whose, count), (&Whose::Cluster("c1".to_owned()), 1));
+            run_at(&mut state, now, Command::ClearFinding(ClearFinding { key }));
+            assert_eq!(overview.findings(&state)[&which], 0);
+            series.insert(which.kind);
+        }
+        assert!(series.contains("made-up-0") && series.len() <= KINDS_MAX + 1, "{series:?}");
     }
 }

@@ -228,6 +228,7 @@ async fn serve(
         () = bucket_access::follow(&env, followed) => Ok("following credentials ended"),
         () = keep_erased(&keeper) => Ok("erasing keys ended"),
         () = crate::retention::prune(&env, &config, &raft) => Ok("retention ended"),
+        () = crate::overview::tell(&shared, &tls) => Ok("telling metrics ended"),
         () = scheduled::run(&shared) => Ok("scheduled snapshots ended"),
         () = audit::keep(&env, &raft, &peers, &book) => Ok("keeping the audit log ended"),
         () = audit::report(&env, &raft, &shared.refusals) => Ok("recording refusals ended"),

@@ -8,55 +8,33 @@ use std::net::IpAddr;
 use coordinator_core::{Outcome, Sender, SnapshotRow};
 use metrics::Unit;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram};
+use proto::metric::{BUILD_INFO, CERTIFICATE_EXPIRY, COMMON, SECONDS, as_f64, seconds};
 use proto::seldom::Seldom;
 use proto_types::{
     BundleId, ClusterId, Code, LeaseId, Level, LogIndex, LogTime, NodeId, Sequence, Severity,
 };
 
 use crate::config::Member;
+use crate::overview::{ClusterFigures, SEVERITIES, Standing, Whose};
 use crate::raft::{LeaderFigures, RaftStatus};
 
-/// Kind of a metric.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MetricKind {
-    /// Only grows.
-    Counter,
-    /// Goes up and down.
-    Gauge,
-    /// A distribution.
-    Histogram,
-}
+pub use proto::metric::{Metric, MetricKind};
 
-/// One metric.
-#[derive(Debug, Clone, Copy)]
-pub struct Metric {
-    /// Its name, with its unit.
-    pub name: &'static str,
-    /// Its kind.
-    pub kind: MetricKind,
-    /// What it says.
-    pub help: &'static str,
-}
+/// Recorded where it is measured, in the file layer.
+const SYNC_SECONDS: Metric = Metric {
+    name: storage::disk::METRIC_SYNC_SECONDS,
+    kind: MetricKind::Histogram,
+    help: "Duration of fsync and fdatasync, by kind.",
+};
 
-macro_rules! metric_names {
-    ($($constant:ident $kind:ident $name:literal $help:literal;)*) => {
-        $(const $constant: &str = $name;)*
-        /// All metrics of a coordinator.
-        pub const METRICS: &[Metric] = &[
-            $(Metric { name: $name, kind: MetricKind::$kind, help: $help },)*
-            // Recorded where it is measured, in the file layer.
-            Metric {
-                name: storage::disk::METRIC_SYNC_SECONDS,
-                kind: MetricKind::Histogram,
-                help: "Duration of fsync and fdatasync, by kind.",
-            },
-        ];
-    };
-}
-
-metric_names! {
+proto::metric_names! {
+    /// All metrics of a coordinator, beside those that it has in common with agents.
+    METRICS + SYNC_SECONDS;
     PROPOSALS Counter "strongroom_raft_proposals_total" "Commands answered by this node as leader, by command and result.";
     LEADER Gauge "strongroom_raft_is_leader" "1 while this node leads and a majority answers it.";
+    HAS_LEADER Gauge "strongroom_raft_has_leader" "1 while this node hears from a leader, or leads and a majority answers it.";
+    VOTERS Gauge "strongroom_raft_voters" "Coordinators that vote, as this node knows them.";
+    VOTERS_READY Gauge "strongroom_raft_voters_ready" "On the leader: voters that answer and are caught up, itself among them; 0 elsewhere.";
     TERM Gauge "strongroom_raft_term" "Current Raft term.";
     LAST_LOG Gauge "strongroom_raft_last_log_index" "Index of the last entry in this node's log.";
     APPLIED Gauge "strongroom_raft_applied_index" "Index of the last entry this node applied.";
@@ -69,15 +47,26 @@ metric_names! {
     POINTS Counter "strongroom_points_committed_total" "Recovery points committed through this node.";
     POINTS_REMOVED Counter "strongroom_points_removed_total" "Recovery points that this node as leader removed by the policies.";
     NEWEST_POINT Gauge "strongroom_newest_point_timestamp_seconds" "When a cluster's newest proved recovery point was committed, by cluster (its name in `cluster` and `member_cluster`), as this node has applied it; where there is none, when it was registered; NaN once it is deleted.";
+    PROVED_POINT Gauge "strongroom_cluster_newest_proved_point_timestamp_seconds" "When a cluster's newest proved recovery point was committed, of which no bundle is lost, by `member_cluster`; 0 where there is none.";
+    CLUSTER_POINTS Gauge "strongroom_cluster_points" "Recovery points that are kept, by `member_cluster`.";
+    CLUSTER_BYTES Gauge "strongroom_cluster_stored_bytes" "Sealed bytes that a cluster's points need, one copy counted, by `member_cluster`.";
+    CLUSTER_FINDINGS Gauge "strongroom_cluster_findings" "Findings that stand of a cluster, by `member_cluster` and severity.";
+    AGENT_SEEN Gauge "strongroom_cluster_agent_seen_timestamp_seconds" "When a cluster's agent last spoke to this node or committed a point, by `member_cluster`; 0: never. An agent speaks to one node: take the largest.";
+    FINDINGS_STANDING Gauge "strongroom_findings_standing" "Findings that stand, by kind, severity and whose they are (`member_cluster`, `peer`, or neither: the fleet's); absent before the first, 0 after the last.";
     FINDINGS Gauge "strongroom_findings" "Findings that stand, by severity (info, warning, critical), as this node has applied them.";
     BUNDLES Gauge "strongroom_bundles" "Bundles this node holds.";
     BUNDLE_BYTES Gauge "strongroom_bundle_bytes" "Bytes of the bundles this node holds.";
     DISK_FREE Gauge "strongroom_disk_free_bytes" "Free bytes on the data directory's disk; 0 where hardly a file more can be made.";
+    DISK_SIZE Gauge "strongroom_disk_size_bytes" "Size of the data directory's disk.";
+    DISK_RESERVE Gauge "strongroom_disk_reserve_bytes" "Free bytes below which this node takes no bundles.";
+    DISK_FILES Gauge "strongroom_disk_free_files" "Files that can still be made on the data directory's disk (inodes); NaN where it does not count them.";
     SCRUBBED Counter "strongroom_scrub_bundles_total" "Bundles read again, by result (good, damaged, missing).";
     REPAIRED Counter "strongroom_repairs_total" "Bundles fetched from a peer, by result.";
     UNDER_REPLICATED Gauge "strongroom_bundles_missing" "Bundles that points need and this node does not hold.";
     READ_BYTES Counter "strongroom_read_bytes_total" "Sealed bytes read by clients from this node.";
     SNAPSHOT_AGE Gauge "strongroom_snapshot_age_seconds" "Time since the last good scheduled snapshot was recorded; absent before the first.";
+    SNAPSHOT_TIME Gauge "strongroom_snapshot_timestamp_seconds" "When the last good scheduled snapshot was recorded; 0 before the first.";
+    SNAPSHOT_SCHEDULED Gauge "strongroom_snapshot_scheduled" "1 where this node's config has a schedule for snapshots.";
     SNAPSHOT_BYTES Gauge "strongroom_snapshot_bytes" "Size of the last scheduled snapshot that this node saved.";
     SNAPSHOT_SECONDS Histogram "strongroom_snapshot_save_seconds" "From the beginning of a scheduled snapshot until it was read back.";
     SNAPSHOTS Counter "strongroom_snapshots_total" "Scheduled snapshots that this node tried to save, by result.";
@@ -87,6 +76,8 @@ metric_names! {
     QUORUM_ACK_AGE Gauge "strongroom_raft_quorum_ack_age_seconds" "On the leader: since a majority last acknowledged that it leads; 0 elsewhere.";
     LAG Gauge "strongroom_raft_lag_entries" "On the leader: entries that a peer is behind, by peer; 0 elsewhere.";
     RAFT_SNAPSHOT_AGE Gauge "strongroom_raft_snapshot_age_seconds" "Age of the newest snapshot of the state on this node; 0 while it has none.";
+    RAFT_SNAPSHOT_TIME Gauge "strongroom_raft_snapshot_timestamp_seconds" "Of when the newest snapshot of the state on this node is; 0 while it has none.";
+    QUORUM_ACK_TIME Gauge "strongroom_raft_quorum_ack_timestamp_seconds" "When a majority last acknowledged that this node leads; 0: never since it was started.";
     ELECTIONS Counter "strongroom_raft_elections_total" "Elections of this node, by event (started, won).";
     CLOCK_OFFSET Gauge "strongroom_clock_offset_seconds" "On the leader: a coordinator's clock minus log time, by peer; 0 elsewhere.";
     LEVEL Gauge "strongroom_level" "The fleet's active level, as this node has applied it.";
@@ -99,7 +90,7 @@ metric_names! {
 
 /// Tells the recorder what the metrics mean. Call once, after it is installed.
 pub fn describe() {
-    for metric in METRICS {
+    for metric in METRICS.iter().chain(COMMON) {
         let unit = if metric.name.contains("_seconds") {
             Unit::Seconds
         } else if metric.name.contains("_bytes") {
@@ -191,6 +182,22 @@ pub(crate) fn raft_status(status: &RaftStatus, leads: bool, level: Level) {
     gauge!(TERM).set(as_f64(status.term));
     gauge!(LAST_LOG).set(as_f64(status.last_log_index));
     gauge!(APPLIED).set(as_f64(status.applied_index));
+}
+
+/// `ready`: as the leader sees them.
+pub(crate) fn voters(has_leader: bool, voters: u64, ready: u64) {
+    gauge!(HAS_LEADER).set(f64::from(has_leader));
+    gauge!(VOTERS).set(as_f64(voters));
+    gauge!(VOTERS_READY).set(as_f64(ready));
+}
+
+/// The ages of Raft as times, which grow old by themselves where nobody keeps them fresh.
+pub(crate) fn raft_times(now: LogTime, status: &RaftStatus, figures: &LeaderFigures) {
+    let at = |age: std::time::Duration| seconds(now) - age.as_secs_f64();
+    gauge!(RAFT_SNAPSHOT_TIME).set(status.snapshot_age.map_or(0.0, at));
+    if let Some(age) = figures.quorum_ack_age.filter(|_| status.is_leader) {
+        gauge!(QUORUM_ACK_TIME).set(at(age));
+    }
 }
 
 pub(crate) fn leader_changed(leader: Option<NodeId>, term: u64, is_this: bool) {
@@ -292,24 +299,69 @@ pub(crate) fn point_committed(cluster: ClusterId, sequence: Sequence, added_byte
     );
 }
 
-/// When a cluster's newest proved point was committed, in seconds since 1970.
-pub(crate) fn newest_point(cluster: String, seconds: f64) {
+/// What is so of a cluster; no numbers once it is gone.
+pub(crate) fn cluster(name: &str, figures: Option<&ClusterFigures>) {
+    let number = |of: &dyn Fn(&ClusterFigures) -> f64| figures.map_or(f64::NAN, of);
     // Scrapers give targets a label `cluster` of their own, which takes the place of ours.
-    let labels = [("cluster", cluster.clone()), ("member_cluster", cluster)];
-    gauge!(NEWEST_POINT, &labels).set(seconds);
+    let member = || ("member_cluster", name.to_owned());
+    let newest = number(&|figures| seconds(figures.proved.unwrap_or(figures.registered)));
+    gauge!(NEWEST_POINT, &[("cluster", name.to_owned()), member()]).set(newest);
+    for (metric, value) in [
+        (PROVED_POINT, number(&|figures| figures.proved.map_or(0.0, seconds))),
+        (CLUSTER_POINTS, number(&|figures| as_f64(figures.points))),
+        (CLUSTER_BYTES, number(&|figures| as_f64(figures.stored_bytes))),
+        (AGENT_SEEN, number(&|figures| figures.agent_seen.map_or(0.0, seconds))),
+    ] {
+        gauge!(metric, &[member()]).set(value);
+    }
+    for (at, severity) in SEVERITIES.into_iter().enumerate() {
+        let labels = [member(), ("severity", severity.as_str().to_owned())];
+        gauge!(CLUSTER_FINDINGS, &labels).set(number(&|figures| as_f64(figures.findings[at])));
+    }
+    let ends = figures.and_then(|figures| figures.certificate_ends).map_or(f64::NAN, seconds);
+    gauge!(CERTIFICATE_EXPIRY.name, &[member(), ("party", "agent".to_owned())]).set(ends);
 }
 
 pub(crate) fn findings(severity: Severity, count: u64) {
     gauge!(FINDINGS, "severity" => severity.as_str()).set(as_f64(count));
 }
 
-/// Seconds since 1970.
-pub(crate) fn seconds(time: LogTime) -> f64 {
-    as_f64(time.as_millis()) / 1000.0
+pub(crate) fn findings_standing(which: &Standing, count: u64) {
+    let mut labels =
+        vec![("kind", which.kind.clone()), ("severity", which.severity.as_str().to_owned())];
+    labels.extend(match &which.whose {
+        Whose::Fleet => None,
+        Whose::Node(node) => Some(("peer", node.to_string())),
+        Whose::Cluster(name) => Some(("member_cluster", name.clone())),
+    });
+    gauge!(FINDINGS_STANDING, &labels).set(as_f64(count));
+}
+
+/// When this coordinator's own certificate ends, and that by which it certifies.
+pub(crate) fn certificates(own: LogTime, authority: Option<LogTime>) {
+    gauge!(CERTIFICATE_EXPIRY.name, "party" => "coordinator").set(seconds(own));
+    if let Some(ends) = authority {
+        gauge!(CERTIFICATE_EXPIRY.name, "party" => "authority").set(seconds(ends));
+    }
+}
+
+pub(crate) fn process(figures: &[(Metric, u64)]) {
+    for (metric, value) in figures {
+        match metric.kind {
+            MetricKind::Counter => counter!(metric.name).absolute(*value),
+            MetricKind::Gauge | MetricKind::Histogram => gauge!(metric.name).set(as_f64(*value)),
+        }
+    }
 }
 
 pub(crate) fn disk_free(bytes: u64) {
     gauge!(DISK_FREE).set(as_f64(bytes));
+}
+
+pub(crate) fn disk(size_bytes: Option<u64>, reserve_bytes: u64, free_files: Option<u64>) {
+    gauge!(DISK_SIZE).set(size_bytes.map_or(f64::NAN, as_f64));
+    gauge!(DISK_RESERVE).set(as_f64(reserve_bytes));
+    gauge!(DISK_FILES).set(free_files.map_or(f64::NAN, as_f64));
 }
 
 pub(crate) fn held(bundles: u64, bundle_bytes: u64, missing: u64) {
@@ -372,6 +424,11 @@ pub(crate) fn snapshot_age(age_ms: Option<u64>) {
     }
 }
 
+pub(crate) fn snapshot_time(is_scheduled: bool, last_good: Option<LogTime>) {
+    gauge!(SNAPSHOT_SCHEDULED).set(f64::from(is_scheduled));
+    gauge!(SNAPSHOT_TIME).set(last_good.map_or(0.0, seconds));
+}
+
 pub(crate) fn scheduled_snapshot(row: &SnapshotRow) {
     let result = if row.is_good() { "good" } else { "failed" };
     counter!(SNAPSHOTS, "result" => result).increment(1);
@@ -404,12 +461,6 @@ pub(crate) fn read_bytes(bytes: u64) {
 pub(crate) fn request(method: &'static str, code: &'static str, seconds: f64) {
     counter!(REQUESTS, "method" => method, "code" => code).increment(1);
     histogram!(REQUEST_SECONDS, "method" => method).record(seconds);
-}
-
-// Metrics are floating point; above 2^53 a gauge is off by a few bytes, which nobody sees.
-#[allow(clippy::cast_precision_loss)]
-fn as_f64(value: u64) -> f64 {
-    value as f64
 }
 
 /// An entry of the audit log, on the leader.
@@ -466,18 +517,31 @@ pub(crate) fn install(
     address: std::net::SocketAddr,
 ) -> Result<(), metrics_exporter_prometheus::BuildError> {
     use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
-    // From a fast fsync to a slow disk's minute.
-    const BUCKETS: [f64; 14] =
-        [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 20.0, 60.0];
     PrometheusBuilder::new()
         .with_http_listener(address)
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &BUCKETS)?
+        .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &SECONDS)?
         .install()?;
     describe();
+    let version = env!("CARGO_PKG_VERSION");
+    gauge!(BUILD_INFO.name, "program" => "coordinator", "version" => version).set(1.0);
     // There from the first look on, so that a rate over them begins at the first rejection.
     counter!(REJECTED, "reason" => proto_types::Code::Unavailable.as_str()).increment(0);
     counter!(CONNECTIONS_REFUSED).increment(0);
-    counter!(POINTS_REMOVED).increment(0);
+    for name in [POINTS, POINTS_REMOVED, UPLOAD_BYTES, READ_BYTES, LEADER_CHANGES] {
+        counter!(name).increment(0);
+    }
+    for name in [UPLOAD_SECONDS, SNAPSHOT_SECONDS] {
+        let _ = histogram!(name);
+    }
+    counter!(UPLOADS, "result" => "stored").increment(0);
+    counter!(REPAIRED, "result" => "ok").increment(0);
+    for result in ["good", "damaged", "missing"] {
+        counter!(SCRUBBED, "result" => result).increment(0);
+    }
+    for result in ["good", "failed"] {
+        counter!(SNAPSHOTS, "result" => result).increment(0);
+    }
+    gauge!(QUORUM_ACK_TIME).set(0.0);
     gauge!(AUDIT_HEAD).set(0.0);
     counter!(UNAUTHENTICATED).increment(0);
     for outcome in ["accepted", "refused"] {

@@ -10,6 +10,7 @@ pub mod fleet_client;
 pub mod generation;
 pub mod identity;
 pub mod local_socket;
+pub mod metric;
 mod pinned;
 pub mod reload;
 pub mod renewal;

@@ -91,6 +91,14 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// As the system reports it.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 
+    /// Size of the file system that `dir` is on; none where it has none.
+    ///
+    /// # Errors
+    /// As the system reports it.
+    fn size_bytes(&self, _dir: &Path) -> io::Result<Option<u64>> {
+        Ok(None)
+    }
+
     /// Files that an unprivileged writer could still make below `dir`; none where the file system does not count them.
     ///
     /// # Errors

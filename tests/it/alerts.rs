@@ -1,124 +1,232 @@
-//! The alerts of `docs/metrics.md` in a real Prometheus, whose targets have labels of their own: each fires while
-//! the fault is there that it is for, and none without.
+//! The rules of `deploy/prometheus` and the queries of `deploy/grafana` against a live fleet. Two real Prometheus
+//! scrape it, one of them with labels of its own on the targets, and both have to answer the same. Every rule fires
+//! while its fault is there, and clears; it waits a second for that, not its real time (`tests::prometheus`).
 
 use std::collections::BTreeSet;
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::Instant;
 
-use serde_json::Value;
+use serde_json::json;
 use tests::fleet::NODES;
+use tests::grafana::{self, Query};
+use tests::metrics::scrape;
 use tests::points::noise;
 use tests::ports::Port;
-use tests::prometheus::{self, Prometheus};
+use tests::prometheus::{self, Prometheus, Ranges, Series};
 use tests::sealed::Content;
 use tests::skip::{faketime, skip};
 use tests::tmpfs::Tmpfs;
-use tests::wait::{until, until_so};
+use tests::wait::{PATIENCE, until, until_so};
 use tests::{Agent, Fleet, RawCluster, Settings};
 
-use crate::restart::bundles_of;
+/// Panels that are empty when all is well. Each is filled by a fault below.
+const EMPTY_WHEN_WELL: [&str; 2] = ["fleet/Findings", "cluster/Findings"];
+/// What people choose in Grafana, and what it fills in by itself.
+const VARIABLES: [(&str, &str); 6] = [
+    ("$job", "strongroom"),
+    ("$member_cluster", "mill"),
+    ("$agents", "strongroom-agents"),
+    ("$instance", ".+"),
+    ("$__rate_interval", "5m"),
+    ("$__interval", "10m"),
+];
+const FIRING: &str = "ALERTS{alertstate=\"firing\"}";
+const MIB: u64 = 1 << 20;
 
-/// What people have on their targets, names that we use among them.
-const LABELS: &str = "{cluster: mgmt, env: prod, node: host-1, team: ops}";
-
-/// A row of the page.
-#[derive(Debug, Clone)]
-struct Alert {
-    what: String,
-    expression: String,
+/// Those who scrape the fleet.
+struct Watchers {
+    both: [Prometheus; 2],
+    queries: Vec<Query>,
+    fired: BTreeSet<String>,
 }
 
-/// Those of the page that no fault was for yet.
-struct Alerts {
-    left: Vec<Alert>,
-    prometheus: Prometheus,
+/// Waits until `ask` has nothing to object; what it objects in the end is the panic.
+async fn eventually(mut ask: impl AsyncFnMut() -> Result<(), String>) {
+    let began = Instant::now();
+    tests::wait::until_in(PATIENCE * 2, "Prometheus agrees", async || match ask().await {
+        Err(why) if began.elapsed() > PATIENCE => panic!("{why}"),
+        answer => answer.ok(),
+    })
+    .await;
 }
 
-impl Alerts {
-    fn of_the_page(prometheus: Prometheus) -> Self {
-        let page = std::fs::read_to_string(tests::binary::workspace().join("docs/metrics.md"));
-        let page = page.expect("docs/metrics.md");
-        let section = page.split("\n## ").find(|section| section.starts_with("Whom to wake"));
-        let rows = section.expect("the section").lines().filter_map(|line| {
-            let (what, expression) = line.strip_prefix("| ")?.rsplit_once(" | `")?;
-            let expression = expression.strip_suffix("` |")?.to_owned();
-            Some(Alert { what: what.to_owned(), expression })
-        });
-        Self { left: rows.collect(), prometheus }
+impl Watchers {
+    fn start(fleet: &Fleet, agent: &Port) -> Self {
+        let targets = |job: &str| match job {
+            "strongroom" => NODES.map(|node| fleet.node(node).metrics_address()).to_vec(),
+            "strongroom-agents" => vec![agent.address()],
+            other => panic!("nothing runs for the job {other}"),
+        };
+        let labels =
+            json!({"cluster": "mgmt", "namespace": "backup", "pod": "p-0", "node": "host-1"});
+        let both = [("plain", json!({})), ("labelled", labels)]
+            .map(|(name, labels)| Prometheus::start(&fleet.scratch(name), &labels, targets));
+        let mut queries = grafana::queries();
+        for query in &mut queries {
+            for (name, value) in VARIABLES {
+                query.expression = query.expression.replace(name, value);
+            }
+        }
+        Self { both, queries, fired: BTreeSet::new() }
     }
 
-    /// The one that begins with these words fires for what `is_it` says, and for nothing else.
-    async fn fires(&mut self, words: &str, is_it: impl Fn(&Value) -> bool) {
-        let at = self.left.iter().position(|alert| alert.what.starts_with(words));
-        let alert = self.left.remove(at.unwrap_or_else(|| panic!("no alert for {words:?}")));
-        until_so(&alert.expression, async || {
-            let found = self.prometheus.ask(&alert.expression).await.unwrap_or_default();
-            !found.is_empty() && found.iter().all(&is_it)
+    fn look_back(&mut self, ranges: Ranges) {
+        self.both.iter_mut().for_each(|prometheus| prometheus.look_back(ranges));
+    }
+
+    async fn ask(&self, expression: &str) -> Result<[Vec<Series>; 2], String> {
+        let (plain, labelled) =
+            tokio::join!(self.both[0].ask(expression), self.both[1].ask(expression));
+        plain.zip(labelled).map(Into::into).ok_or_else(|| "Prometheus does not answer".to_owned())
+    }
+
+    async fn is(&self, expression: &str, is_so: impl Fn(&[Series]) -> bool) -> Result<(), String> {
+        let answers = self.ask(expression).await?;
+        let agree = answers.iter().all(|answer| is_so(answer));
+        agree.then_some(()).ok_or_else(|| format!("{expression} gives {answers:?}"))
+    }
+
+    /// The rule fires, for nothing but what has these labels. `fault` is made again and again until then.
+    async fn fires_by(
+        &mut self,
+        rule: &str,
+        labels: &[(&str, &str)],
+        mut fault: impl AsyncFnMut(),
+    ) {
+        let name = format!("Strongroom{rule}");
+        let expression = format!("ALERTS{{alertstate=\"firing\", alertname=\"{name}\"}}");
+        let is_it = |alert: &Series| labels.iter().all(|(name, value)| alert.label(name) == *value);
+        eventually(async || {
+            fault().await;
+            self.is(&expression, |found| !found.is_empty() && found.iter().all(is_it)).await
         })
         .await;
+        self.fired.insert(name);
     }
 
-    async fn are_silent(&self, but: &[&str]) {
-        for alert in &self.left {
-            if !but.iter().any(|words| alert.what.starts_with(words)) {
-                until_so(&format!("{alert:?} is silent"), async || {
-                    self.prometheus.ask(&alert.expression).await == Some(Vec::new())
-                })
-                .await;
-            }
+    async fn fires(&mut self, rule: &str, labels: &[(&str, &str)]) {
+        self.fires_by(rule, labels, async || {}).await;
+    }
+
+    async fn are_silent(&self) {
+        eventually(async || self.is(FIRING, <[Series]>::is_empty).await).await;
+    }
+
+    /// The query of a panel with this number gives `value`, for what has these labels.
+    async fn shows(&self, (place, number): (&str, usize), labels: &[(&str, &str)], value: f64) {
+        let query = self.queries.iter().filter(|query| query.place == place).nth(number);
+        let is_it = |series: &Series| {
+            labels.iter().all(|(name, value)| series.label(name) == *value)
+                && (series.value - value).abs() < 0.5
+        };
+        let expression = &query.expect(place).expression;
+        eventually(async || self.is(expression, |found| found.iter().any(is_it)).await).await;
+    }
+
+    /// Every query gives numbers with the labels that its panel shows, and the same in both.
+    async fn all_panels_are_filled(&self) {
+        assert!(self.queries.len() > 80, "{}", self.queries.len());
+        for query in &self.queries {
+            eventually(async || {
+                let answers = self.ask(&query.expression).await?;
+                let why = objection(query, &answers);
+                why.map_or(Ok(()), |why| Err(format!("{why}: {query:?} gives {answers:?}")))
+            })
+            .await;
         }
     }
 }
 
-#[tokio::test]
-async fn alerts_of_the_page_fire_while_their_fault_is_there() {
-    if let Err(why) = prometheus::available().and_then(|()| faketime().map(drop)) {
-        return skip("alerts_of_the_page", &why);
+/// What is wrong with the answers to a query while all is well.
+fn objection(query: &Query, [plain, labelled]: &[Vec<Series>; 2]) -> Option<&'static str> {
+    let all = || plain.iter().chain(labelled);
+    if EMPTY_WHEN_WELL.contains(&query.place.as_str()) {
+        return all().next().map(|_| "not empty");
     }
-    let mut fleet = Fleet::prepare(Settings::default()).await;
-    let Some(small) = Tmpfs::mount(&fleet.directory().join("small-disk"), 500) else {
-        return skip("alerts_of_the_page", "mounting is not permitted");
+    if plain.is_empty() || labelled.is_empty() || all().any(|series| !series.value.is_finite()) {
+        return Some("no number");
+    }
+    if all().any(|series| query.labels.iter().any(|label| series.label(label).is_empty())) {
+        return Some("a label is missing");
+    }
+    // The two scrape at different moments, and so see different things within a range.
+    let is_same = if query.expression.contains('[') {
+        all().all(|series| series.labels.keys().eq(plain[0].labels.keys()))
+    } else {
+        let slack = if query.expression.contains("time()") { 2.0 } else { 0.0 };
+        let is_near = |a: f64, b: f64| (a - b).abs() <= slack + a.abs() / 100.0;
+        plain.len() == labelled.len()
+            && plain
+                .iter()
+                .zip(labelled)
+                .all(|(a, b)| a.labels == b.labels && is_near(a.value, b.value))
     };
-    fleet.node_mut(3).move_data(&small.path().join("data"));
-    let snapshots = fleet.scratch("snapshots");
-    std::fs::create_dir_all(&snapshots).expect("made");
+    (!is_same).then_some("labels on the targets change the answer")
+}
+
+/// Names, kinds and words of a page are as Prometheus advises.
+async fn is_well_formed(address: &str) {
+    let page = scrape(address).await;
+    let mut command = Command::new("promtool");
+    let command = command.args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped());
+    let mut promtool = command.spawn().expect("promtool runs");
+    promtool.stdin.take().expect("a pipe").write_all(page.as_bytes()).expect("written");
+    let done = promtool.wait_with_output().expect("it ends");
+    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+}
+
+/// An agent of an empty directory, which has made one point and was then started with metrics.
+async fn mill(fleet: &Fleet, metrics: &Port) -> Agent {
+    let source = fleet.scratch("source");
+    std::fs::create_dir_all(&source).expect("made");
+    let mut agent = Agent::enrol(fleet, "mill", &source, &[]).await;
+    agent.backup().await;
+    agent.kill();
+    let config = std::fs::read_to_string(agent.config()).expect("a config");
+    let listen = format!("metrics_listen = \"{}\"\n{config}", metrics.address());
+    std::fs::write(agent.config(), listen).expect("written");
+    agent.start().await;
+    agent
+}
+
+#[tokio::test]
+async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
+    if let Err(why) = prometheus::available().and_then(|()| faketime().map(drop)) {
+        return skip("alerts_*", &why);
+    }
+    let settings = Settings { disk_reserve_bytes: 32 * MIB, ..Settings::default() };
+    let mut fleet = Fleet::prepare(settings).await;
+    let snapshots = fleet.scratch("shelf").join("snapshots");
     let section = format!(
-        "[snapshots]\nschedule = \"0 0 1 1 *\"\nto = \"file://{}\"\n[limits]\ncluster_bytes_max = 200000\n",
+        "[snapshots]\nschedule = \"*/3 * * * * *\"\nto = \"file://{}\"\n[limits]\ncluster_bytes_max = 200000\n",
         snapshots.display()
     );
+    // Disks of their own: what other tests write is no fault.
+    let mut disks = Vec::new();
     for node in NODES {
+        let Some(disk) = Tmpfs::mount(&fleet.directory().join(format!("disk-{node}")), 300) else {
+            return skip("alerts_*", "mounting is not permitted");
+        };
+        fleet.node_mut(node).move_data(&disk.path().join("data"));
         fleet.node(node).edit_config("[limits]\n", &section);
         // All that is made now is four days old later.
         fleet.node_mut(node).set_clock_behind(96);
+        disks.push(disk);
     }
+    let agent_metrics = Port::reserve();
+    let mut watchers = Watchers::start(&fleet, &agent_metrics);
     fleet.start_all();
     fleet.ready().await;
-    let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let mut quay = RawCluster::register(&fleet, "quay").await;
     let address = fleet.address(1);
-    let point = harbour.backup(&address, &[Content::file("a", &noise(50_000, 1))]).await;
-    quay.backup(&address, &[Content::file("a", b"small")]).await;
-    until("a snapshot is saved", async || fleet.status(1).await.last_good_snapshot).await;
-
-    let agent_metrics = Port::reserve();
-    let coordinators = NODES.map(|node| fleet.node(node).metrics_address()).to_vec();
-    let jobs = [("strongroom", coordinators), ("strongroom-agents", vec![agent_metrics.address()])];
-    let prometheus = Prometheus::start(&fleet.scratch("prometheus"), LABELS, &jobs);
-    let mut alerts = Alerts::of_the_page(prometheus);
-    until_so("all coordinators are scraped", async || {
-        let up = alerts.prometheus.ask("strongroom_raft_term{job=\"strongroom\"} > 0").await;
-        up.is_some_and(|up| up.len() == 3)
-    })
-    .await;
-    // By Prometheus's clock these are old.
-    alerts.are_silent(&["a cluster has had", "a coordinator's disk"]).await;
-    alerts.fires("a coordinator's disk", |_| true).await;
-
-    // Four days later nothing was saved, and a bundle is lost everywhere.
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    harbour.backup(&address, &[Content::file("a", b"old")]).await;
     fleet.stop_all().await;
-    std::fs::rename(&snapshots, snapshots.with_extension("gone")).expect("renamed");
-    for node in NODES {
-        let _ = std::fs::remove_file(fleet.node(node).bundle_path(bundles_of(&point)[0]));
-        fleet.node_mut(node).set_clock_behind(0);
-    }
+    watchers.fires("MetricsAbsent", &[]).await;
+    watchers.fires("NoLeader", &[("job", "strongroom")]).await;
+
+    // Four days later. No snapshot could ever be saved, and another cluster is backed up.
+    NODES.into_iter().for_each(|node| fleet.node_mut(node).set_clock_behind(0));
     fleet.start_all();
     fleet.ready().await;
     until("an admin says that the clocks are right", async || {
@@ -126,48 +234,104 @@ async fn alerts_of_the_page_fire_while_their_fault_is_there() {
         (confirmed.exit == 0 && confirmed.json()["was_frozen"] == true).then_some(())
     })
     .await;
-    // Another cluster is backed up all the time.
-    quay.open_session(&address).await.expect("a session");
-    quay.backup(&address, &[Content::file("a", b"new")]).await;
-    alerts.fires("a finding is critical", |_| true).await;
-    alerts.fires("bundles are missing", |_| true).await;
-    alerts.fires("the last good scheduled snapshot", |_| true).await;
-    let is_harbour = |series: &Value| series["member_cluster"] == "harbour";
-    alerts.fires("a cluster has had", is_harbour).await;
+    let agent = mill(&fleet, &agent_metrics).await;
+    let (of_harbour, of_mill) = ([("member_cluster", "harbour")], [("member_cluster", "mill")]);
+    watchers.fires("ClusterNotBackedUp", &of_harbour).await;
+    watchers.fires("AgentSilent", &of_harbour).await;
+    watchers.fires("SnapshotTooOld", &[]).await;
+    watchers.shows(("fleet/Not backed up", 0), &[], 1.0).await;
+    std::fs::create_dir_all(&snapshots).expect("made");
+    let is_empty = [("member_cluster", "mill"), ("kind", "source-empty")];
+    watchers.fires("FindingWarning", &is_empty).await;
+    watchers.shows(("fleet/Findings", 0), &is_empty, 1.0).await;
+    watchers.shows(("cluster/Findings", 0), &is_empty[1..], 1.0).await;
+    // It knows its last good backup from before its start.
+    let known = "time() - strongroom_agent_last_good_backup_timestamp_seconds < 600";
+    eventually(async || watchers.is(known, |found| found.len() == 1).await).await;
 
+    // All is well.
+    let file = agent.source.join("a");
+    std::fs::write(&file, noise(20_000, 1)).expect("written");
+    agent.backup().await;
+    harbour.open_session(&address).await.expect("a session");
+    harbour.backup(&address, &[Content::file("a", &noise(50_000, 2))]).await;
+    watchers.are_silent().await;
+    watchers.all_panels_are_filled().await;
+    let status = fleet.status(1).await;
+    for cluster in &status.clusters {
+        let name = [("member_cluster", &*cluster.cluster.as_ref().expect("a cluster").name)];
+        let [points, bytes] = [cluster.points, cluster.stored_bytes].map(proto::metric::as_f64);
+        watchers.shows(("fleet/Points by cluster", 0), &name, points).await;
+        watchers.shows(("fleet/Stored bytes by cluster", 0), &name, bytes).await;
+    }
+    watchers.shows(("fleet/Not backed up", 0), &[], 0.0).await;
+    watchers.shows(("cluster/Its size", 0), &[], 20_000.0).await;
+    let may_fail = ("fleet/Coordinators that may still fail", 0);
+    watchers.shows(may_fail, &[], 1.0).await;
+    is_well_formed(&fleet.node(1).metrics_address()).await;
+    is_well_formed(&agent_metrics.address()).await;
+    let page = scrape(&agent_metrics.address()).await;
+    for metric in agent::METRICS.iter().chain(proto::metric::COMMON) {
+        assert!(page.contains(&format!("# HELP {} ", metric.name)), "{}", metric.name);
+    }
+
+    watchers.look_back(Ranges::Real);
     // More than the cluster may store.
-    let source = fleet.scratch("source");
-    std::fs::create_dir_all(&source).expect("made");
-    std::fs::write(source.join("a"), noise(300_000, 2)).expect("written");
-    let mut agent = Agent::enrol(&fleet, "mill", &source, &[]).await;
-    agent.kill();
-    let config = std::fs::read_to_string(agent.config()).expect("a config");
-    let listen = format!("metrics_listen = \"{}\"\n{config}", agent_metrics.address());
-    std::fs::write(agent.config(), listen).expect("written");
-    agent.start().await;
-    until_so("the agent is scraped", async || {
-        let none = "strongroom_agent_backups_total{result=\"failed\"} == 0";
-        alerts.prometheus.ask(none).await.is_some_and(|found| found.len() == 1)
+    std::fs::write(&file, noise(300_000, 3)).expect("written");
+    let fail = async || assert_ne!(agent.try_backup().await.exit, 0);
+    watchers.fires_by("AgentBackupsFail", &of_mill, fail).await;
+    watchers.shows(("cluster/Its size", 0), &[], 20_000.0).await;
+    std::fs::write(&file, noise(20_000, 5)).expect("written");
+    agent.backup().await;
+
+    let mut next = NODES.into_iter().cycle();
+    let elect = async || fleet.lead(next.next().expect("for ever")).await;
+    watchers.fires_by("LeaderChangesOften", &[], elect).await;
+
+    // Something else takes a disk, but for half of its reserve.
+    let third = fleet.node(3).metrics_address();
+    let of_third = [("instance", third.as_str())];
+    let other = disks[2].path().join("other");
+    let free = rustix::fs::statvfs(disks[2].path()).expect("a disk");
+    let bytes = free.f_bavail * free.f_frsize - 16 * MIB;
+    let taken = std::fs::File::create(&other).expect("made");
+    rustix::fs::fallocate(taken, rustix::fs::FallocateFlags::empty(), 0, bytes).expect("room");
+    watchers.fires("DiskFullSoon", &of_third).await;
+    watchers.fires("DiskNearlyFull", &of_third).await;
+    harbour.backup(&address, &[Content::file("a", &noise(50_000, 4))]).await;
+    watchers.fires("FindingCritical", &[("kind", "disk-full"), ("peer", "3")]).await;
+    watchers.fires("BundlesMissing", &of_third).await;
+    watchers.shows(("fleet/First disk full in", 0), &[], 0.0).await;
+    std::fs::remove_file(other).expect("removed");
+
+    // One follower is gone, and the other stands still: the leader goes on, and reaches nobody.
+    let leader = fleet.leader().await;
+    let [gone, last] = Fleet::others(leader);
+    fleet.node_mut(gone).kill();
+    watchers.fires("CoordinatorDown", &[("instance", &fleet.node(gone).metrics_address())]).await;
+    watchers.fires("NoCoordinatorMayFail", &[]).await;
+    watchers.shows(may_fail, &[], 0.0).await;
+    fleet.node_mut(last).pause();
+    watchers.fires("NoLeader", &[]).await;
+    watchers.shows(may_fail, &[], -1.0).await;
+    // Who is left remembers a leader, and has none.
+    fleet.node_mut(leader).kill();
+    fleet.node_mut(last).resume();
+    let state = ("coordinators/Coordinators", 0);
+    watchers.shows(state, &[("instance", &fleet.node(last).metrics_address())], 1.0).await;
+    watchers.shows(state, &[("instance", &fleet.node(leader).metrics_address())], 0.0).await;
+
+    watchers.look_back(Ranges::Short);
+    fleet.start_all();
+    fleet.ready().await;
+    // Silence is also what is left of metrics that are not there.
+    watchers.shows(may_fail, &[], 1.0).await;
+    watchers.are_silent().await;
+    until_so("each has a leader", async || {
+        watchers.is("strongroom_raft_has_leader == 1", |found| found.len() == 3).await.is_ok()
     })
     .await;
-    for _ in 0..5 {
-        until_so("a backup is refused", async || {
-            let done = agent.try_backup().await;
-            done.exit != 0 && done.error().0 == "LIMIT_REACHED"
-        })
-        .await;
-    }
-    alerts.fires("an agent's backups fail", |_| true).await;
-
-    // The leader goes on, and reaches nobody.
-    let leader = fleet.leader().await;
-    let mut down = BTreeSet::new();
-    for node in Fleet::others(leader) {
-        fleet.node_mut(node).kill();
-        down.insert(fleet.node(node).metrics_address());
-    }
-    let is_down = |series: &Value| down.contains(series["instance"].as_str().unwrap_or_default());
-    alerts.fires("a coordinator is down", is_down).await;
-    alerts.fires("no coordinator leads", |_| true).await;
-    assert!(alerts.left.is_empty(), "this test has no fault for {:?}", alerts.left);
+    let rules = prometheus::rules().into_iter();
+    let rules = rules.map(|rule| rule["alert"].as_str().expect("a name").to_owned());
+    assert_eq!(watchers.fired, rules.collect(), "each rule needs its fault here");
 }

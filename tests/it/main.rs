@@ -21,6 +21,7 @@ mod consul;
 mod containers;
 mod copied;
 mod damage;
+mod dashboards;
 mod dev;
 mod enroll;
 mod erasure;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use coordinator::telemetry::{METRICS, MetricKind};
 use proto::identity::Role;
+use proto::metric::COMMON;
 use proto::v1;
 use tests::fleet::NODES;
 use tests::metrics::scrape;
@@ -63,9 +64,12 @@ async fn health_and_reflection(fleet: &Fleet) {
     assert!(names.contains(&"grpc.health.v1.Health"), "{names:?}");
 }
 
-/// All but those of scheduled snapshots, which this fleet has none of: `schedule.rs` looks for them.
+/// All but those of scheduled snapshots and of findings, which this fleet has none of: `schedule.rs` and `alerts.rs`
+/// look for them.
 fn listed() -> impl Iterator<Item = &'static coordinator::telemetry::Metric> {
-    METRICS.iter().filter(|metric| !metric.name.starts_with("strongroom_snapshot"))
+    let elsewhere = ["strongroom_snapshot", "strongroom_findings_standing"];
+    let all = METRICS.iter().chain(COMMON);
+    all.filter(move |metric| !elsewhere.iter().any(|name| metric.name.starts_with(name)))
 }
 
 const fn word(kind: MetricKind) -> &'static str {
@@ -103,6 +107,7 @@ async fn every_metric(fleet: &Fleet) {
         let harbour = "strongroom_newest_point_timestamp_seconds{cluster=\"harbour\",member_cluster=\"harbour\"} 1";
         listed().all(|metric| pages.contains(&format!("# TYPE {} ", metric.name)))
             && pages.contains(harbour)
+            && pages.contains("strongroom_cluster_points{member_cluster=\"harbour\"} 1")
             && pages.contains("strongroom_findings{severity=\"critical\"} 0")
     })
     .await;
@@ -112,6 +117,7 @@ async fn every_metric(fleet: &Fleet) {
         assert!(pages.contains(&format!("# HELP {} ", metric.name)), "{} has no help", metric.name);
     }
     // What they say is so.
+    assert!(pages.contains("strongroom_upload_seconds_bucket{le=\"3600\"} "), "uploads take long");
     let leaders = pages.lines().filter(|line| *line == "strongroom_raft_is_leader 1").count();
     assert_eq!(leaders, 1);
     let count = |text: &str| pages.lines().filter(|line| line.starts_with(text)).count();
@@ -119,7 +125,8 @@ async fn every_metric(fleet: &Fleet) {
     // No name of ours counts what the list does not know.
     for line in pages.lines().filter(|line| line.starts_with("# TYPE strongroom_")) {
         let name = line.split(' ').nth(2).expect("a name");
-        assert!(METRICS.iter().any(|metric| metric.name == name), "{name} is not in METRICS");
+        let is_listed = METRICS.iter().chain(COMMON).any(|metric| metric.name == name);
+        assert!(is_listed, "{name} is not in METRICS");
     }
 }
 
@@ -276,17 +283,17 @@ async fn operable_points_are_listed_in_pages_newest_first() {
 }
 
 #[test]
-fn metrics_page_says_what_coordinators_tell() {
+fn metrics_page_says_what_coordinators_and_agents_tell() {
     let page = std::fs::read_to_string(tests::binary::workspace().join("docs/metrics.md"));
     let page = page.expect("docs/metrics.md");
-    for metric in METRICS {
+    let all = || METRICS.iter().chain(agent::METRICS).chain(COMMON);
+    for metric in all() {
         let row = format!("| `{}` | {} | {} |", metric.name, word(metric.kind), metric.help);
         assert!(page.lines().any(|line| line == row), "docs/metrics.md lacks\n{row}");
     }
     // Every other name on it exists, too.
     let names = page.split(|c: char| !c.is_ascii_lowercase() && c != '_');
     for name in names.filter(|name| name.starts_with("strongroom_")) {
-        let is_ours = METRICS.iter().any(|metric| metric.name == name);
-        assert!(is_ours || name.starts_with("strongroom_agent_"), "{name} is no metric");
+        assert!(all().any(|metric| metric.name == name), "{name} is no metric");
     }
 }

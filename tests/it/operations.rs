@@ -649,7 +649,8 @@ fn pages() -> Vec<(String, String)> {
 /// All source text of the programs.
 fn sources() -> String {
     let root = tests::binary::workspace();
-    let rooms = ["agent/src", "coordinator/src", "coordinator/core/src", "storage/src"];
+    let rooms =
+        ["agent/src", "coordinator/src", "coordinator/core/src", "proto/src", "storage/src"];
     let files = rooms.iter().flat_map(|room| walkdir::WalkDir::new(root.join(room)));
     let files = files.map(|entry| entry.expect("sources can be read").into_path());
     let files = files.filter(|path| path.extension().is_some_and(|extension| extension == "rs"));

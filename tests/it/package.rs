@@ -59,6 +59,8 @@ fn package_and_tarball_hold_the_program_its_units_and_its_user() {
         "README.md",
         "docs/operations/upgrade.md",
         "deploy/kubernetes/agent.yaml",
+        "deploy/prometheus/strongroom.rules.yml",
+        "deploy/grafana/fleet.json",
         "deploy/systemd/strongroom.sysusers.conf",
         "deploy/systemd/strongroom-coordinator.service",
         "deploy/systemd/strongroom-agent.service",
@@ -86,6 +88,7 @@ fn package_and_tarball_hold_the_program_its_units_and_its_user() {
         "usr/share/bash-completion/completions/strongroom",
         "usr/share/zsh/vendor-completions/_strongroom",
         "usr/share/fish/vendor_completions.d/strongroom.fish",
+        "usr/share/doc/strongroom/deploy/grafana/fleet.json",
         // Where an upgrade sends people.
         "usr/share/doc/strongroom/docs/operations/upgrade.md",
     ];

@@ -11,6 +11,7 @@ pub mod consul;
 pub mod fleet;
 pub mod founded;
 pub mod gate;
+pub mod grafana;
 pub mod histories;
 pub mod hostile;
 pub mod kube;

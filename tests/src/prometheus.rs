@@ -1,24 +1,100 @@
-//! A real Prometheus that scrapes a fleet, for the expressions that people copy from our page.
+//! A real Prometheus with the files of `deploy/prometheus`, which scrapes a fleet on loopback.
 
-use std::fmt::Write as _;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use serde_json::Value;
+use rustix::process::Signal;
+use serde_json::{Value, json};
 
-use crate::metrics;
 use crate::ports::Port;
 use crate::process::Process;
+use crate::web;
 
-/// Whether Prometheus is here.
+const RULES: &str = "strongroom.rules.yml";
+
+/// Whether Prometheus and its tool are here.
 ///
 /// # Errors
 /// In words why not.
 pub fn available() -> Result<(), String> {
-    let found = Command::new("prometheus").arg("--version").stderr(Stdio::null()).output();
-    match found {
-        Ok(done) if done.status.success() => Ok(()),
-        Ok(_) | Err(_) => Err("prometheus is missing; install the package prometheus".to_owned()),
+    ["prometheus", "promtool"].into_iter().try_for_each(|program| {
+        match Command::new(program).arg("--version").stderr(Stdio::null()).output() {
+            Ok(done) if done.status.success() => Ok(()),
+            Ok(_) | Err(_) => Err(format!("{program} is missing; install the package prometheus")),
+        }
+    })
+}
+
+/// Where the files are that people take.
+#[must_use]
+pub fn directory() -> PathBuf {
+    crate::binary::workspace().join("deploy/prometheus")
+}
+
+/// One of them.
+///
+/// # Panics
+/// When it is not there, or no YAML.
+#[must_use]
+pub fn file(name: &str) -> Value {
+    let text = std::fs::read_to_string(directory().join(name)).expect(name);
+    serde_saphyr::from_str(&text).expect(name)
+}
+
+/// All rules, as they are shipped.
+#[must_use]
+pub fn rules() -> Vec<Value> {
+    list(&file(RULES)["groups"]).iter().flat_map(|group| list(&group["rules"])).cloned().collect()
+}
+
+/// What a list holds; nothing where it is absent.
+#[must_use]
+pub fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// How far back rules look.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ranges {
+    /// As they are shipped: faults add up, however slowly a test makes them.
+    Real,
+    /// Five seconds, as if hours had passed since the faults.
+    Short,
+}
+
+/// The rules for a test's time: every `for` is a second. Thresholds stay.
+fn write_rules(directory: &Path, ranges: Ranges) {
+    let rules = rules().into_iter().map(|mut rule| {
+        rule["for"] = "1s".into();
+        if ranges == Ranges::Short {
+            let mut parts = rule["expr"].as_str().expect("an expression").split('[');
+            let first = parts.next().unwrap_or_default().to_owned();
+            let short = parts.fold(first, |text, part| {
+                format!("{text}[5s]{}", part.split_once(']').expect("a range ends").1)
+            });
+            rule["expr"] = short.into();
+        }
+        rule
+    });
+    let groups = json!({"groups": [{"name": "all", "rules": rules.collect::<Vec<_>>()}]});
+    std::fs::write(directory.join(RULES), groups.to_string()).expect("a file can be made");
+}
+
+/// One of an answer.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Series {
+    /// Without its name.
+    pub labels: BTreeMap<String, String>,
+    /// As of now.
+    pub value: f64,
+}
+
+impl Series {
+    /// Empty where it has none, as in Prometheus.
+    #[must_use]
+    pub fn label(&self, name: &str) -> &str {
+        self.labels.get(name).map_or("", String::as_str)
     }
 }
 
@@ -26,28 +102,30 @@ pub fn available() -> Result<(), String> {
 #[derive(Debug)]
 pub struct Prometheus {
     port: Port,
-    _process: Process,
+    client: reqwest::Client,
+    directory: PathBuf,
+    process: Process,
 }
 
 impl Prometheus {
-    /// Starts it with these jobs, each a name and the addresses of its targets. Every target gets `labels`, as
-    /// people give them.
+    /// Starts it with the shipped config, in which each job gets the addresses that `targets` says. Every target
+    /// gets `labels`, as people give them.
     ///
     /// # Panics
     /// When files cannot be made, or it cannot be started.
     #[must_use]
-    pub fn start(directory: &Path, labels: &str, jobs: &[(&str, Vec<String>)]) -> Self {
+    pub fn start(directory: &Path, labels: &Value, targets: impl Fn(&str) -> Vec<String>) -> Self {
         std::fs::create_dir_all(directory).expect("a directory can be made");
-        let mut config =
-            "global: {scrape_interval: 500ms, scrape_timeout: 500ms}\nscrape_configs:\n".to_owned();
-        for (job, targets) in jobs {
-            let _ = writeln!(
-                config,
-                "  - job_name: {job}\n    static_configs: [{{targets: {targets:?}, labels: {labels}}}]"
-            );
+        let mut config = file("prometheus.yml");
+        config["global"] = json!({"scrape_interval": "500ms", "evaluation_interval": "500ms"});
+        for job in config["scrape_configs"].as_array_mut().expect("jobs") {
+            let targets = targets(job["job_name"].as_str().expect("a name"));
+            job["static_configs"] = json!([{"targets": targets, "labels": labels}]);
         }
+        // JSON is YAML.
         let path = directory.join("prometheus.yml");
-        std::fs::write(&path, config).expect("a file can be made");
+        std::fs::write(&path, config.to_string()).expect("a file can be made");
+        write_rules(directory, Ranges::Short);
         let port = Port::reserve();
         let mut command = Command::new("prometheus");
         command
@@ -55,27 +133,36 @@ impl Prometheus {
             .arg(format!("--storage.tsdb.path={}", directory.join("data").display()))
             .arg(format!("--web.listen-address={}", port.address()));
         let process = Process::start("prometheus", &mut command, &directory.join("log"));
-        Self { port, _process: process }
+        Self { port, client: web::client(None), directory: directory.to_owned(), process }
     }
 
-    /// The series that an expression gives now, by their labels; `None` while it does not answer yet.
+    /// Has it read its rules anew, with these ranges. It begins with short ones.
+    pub fn look_back(&mut self, ranges: Ranges) {
+        write_rules(&self.directory, ranges);
+        self.process.signal(Signal::HUP);
+    }
+
+    /// The series that an expression gives now, in the order of their labels; `None` while it does not answer.
     ///
     /// # Panics
     /// When it does not understand the expression.
-    pub async fn ask(&self, expression: &str) -> Option<Vec<Value>> {
-        let query = expression.bytes().fold(String::new(), |mut text, byte| {
-            let _ = write!(text, "%{byte:02X}");
-            text
-        });
-        let path = format!("/api/v1/query?query={query}");
-        let answer = metrics::answer(&self.port.address(), &path).await.ok()?;
-        let (head, body) = answer.split_once("\r\n\r\n")?;
-        if head.starts_with("HTTP/1.1 503") {
+    pub async fn ask(&self, expression: &str) -> Option<Vec<Series>> {
+        let url = format!("http://{}/api/v1/query", self.port.address());
+        let url = reqwest::Url::parse_with_params(&url, [("query", expression)]).expect("a URL");
+        let (status, answer) = web::ask(self.client.get(url), 10).await?;
+        if status == 503 {
             return None;
         }
-        assert!(head.starts_with("HTTP/1.1 200"), "{expression}: {answer}");
-        let answer: Value = serde_json::from_str(body).expect("JSON");
-        let found = answer["data"]["result"].as_array().expect("a list of series");
-        Some(found.iter().map(|series| series["metric"].clone()).collect())
+        assert_eq!(status, 200, "{expression}: {answer}");
+        let found = list(&answer["data"]["result"]).iter().map(|series| {
+            let mut labels: BTreeMap<String, String> =
+                serde_json::from_value(series["metric"].clone()).expect("labels");
+            labels.remove("__name__");
+            let value = series["value"][1].as_str().and_then(|value| value.parse().ok());
+            Series { labels, value: value.expect("a number") }
+        });
+        let mut found: Vec<Series> = found.collect();
+        found.sort_by(|a, b| a.labels.cmp(&b.labels));
+        Some(found)
     }
 }

@@ -59,7 +59,8 @@ pub fn conditions() -> [Result<(), String>; 12] {
         restic().map_err(|why| format!("retention_keeps_what_real_restic_keeps: {why}")),
         shells().map_err(|why| format!("shells_complete_*, package_*: {why}")),
         systemd_analyze().map_err(|why| format!("units_are_accepted_*: {why}")),
-        crate::prometheus::available().map_err(|why| format!("alerts_*: {why}")),
+        crate::prometheus::available()
+            .map_err(|why| format!("alerts_*, dashboards_promtool_*: {why}")),
         data("vault")
             .and(data("consul"))
             .and(data("neuvector"))

@@ -64,6 +64,20 @@ impl Keeper {
         Ok(space)
     }
 
+    /// Tells the metrics of the disk. What cannot be read stays as it was.
+    pub(crate) async fn tell_of_disk(&self, reserve_bytes: u64) {
+        let look = move |disk: &ReservedDisk| {
+            let dir = disk.dir();
+            telemetry::disk_free(disk.free_bytes(dir)?);
+            telemetry::disk(disk.size_bytes(dir)?, reserve_bytes, disk.free_files(dir)?);
+            Ok::<_, std::io::Error>(())
+        };
+        if let Ok(Err(error)) = self.blocking("read-disk", move |inner| Ok(look(&inner.room))).await
+        {
+            tracing::debug!(%error, "the disk was not measured");
+        }
+    }
+
     /// Whether there is room for what is still to come of a bundle.
     pub(super) async fn fits(&self, bundle: BundleId, bytes: u64) -> Result<bool, ApiError> {
         let (here, is_whole) = self.upload_offset(bundle).await?;

@@ -13,6 +13,7 @@ use coordinator_core::{
 };
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, LinearizableReadError, RaftError};
+use openraft::raft::AppendEntriesResponse;
 use openraft::{Config as OpenraftConfig, Raft, ReadPolicy, SnapshotPolicy};
 use proto::env::Env;
 use proto::{ApiError, v1};
@@ -88,6 +89,8 @@ pub(crate) struct RaftNode {
     pub(super) timing: RaftConfig,
     roll: Arc<RollCall>,
     snapshot_time: Arc<AtomicU64>,
+    /// Until when, in elapsed time, the last word of a leader counts.
+    led_until_ms: Arc<AtomicU64>,
     passed_over: PassedOver,
     /// Held for reading by every write under way; whether this node stops.
     stopping: Arc<RwLock<bool>>,
@@ -129,6 +132,7 @@ impl RaftNode {
             timing: config.raft,
             roll,
             snapshot_time,
+            led_until_ms: Arc::default(),
             passed_over,
             stopping: Arc::default(),
             staying: Staying::default(),
@@ -220,6 +224,12 @@ impl RaftNode {
         let applied = metrics.last_applied.map_or(0, |id| id.index());
         // What is not committed yet may have been replaced by another leader since.
         matching.map_or(0, |id| id.index()).min(applied)
+    }
+
+    /// Whether a leader has spoken to this node lately. Whom Raft takes for the leader says less: a node that finds
+    /// nobody to elect another one remembers the last.
+    pub(crate) fn hears_a_leader(&self) -> bool {
+        self.env.clock.elapsed_millis() < self.led_until_ms.load(Ordering::Relaxed)
     }
 
     fn snapshot_age(&self) -> Option<Duration> {
@@ -565,6 +575,10 @@ impl RaftNode {
     pub(crate) async fn handle_append(&self, payload: &[u8]) -> Result<Vec<u8>, ApiError> {
         let request = wire::read_append_request(payload)?;
         let reply = self.raft.append_entries(request).await;
+        if reply.as_ref().is_ok_and(|r| !matches!(r, AppendEntriesResponse::HigherVote(_))) {
+            let until_ms = self.env.clock.elapsed_millis() + self.timing.election_timeout_max_ms;
+            self.led_until_ms.store(until_ms, Ordering::Relaxed);
+        }
         reply.map(|r| wire::append_reply(&r)).map_err(|error| stopped(&error.to_string()))
     }
 

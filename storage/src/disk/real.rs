@@ -102,6 +102,11 @@ impl Disk for RealDisk {
         Ok(if has_files_left { stat.f_bavail.saturating_mul(stat.f_frsize) } else { 0 })
     }
 
+    fn size_bytes(&self, dir: &Path) -> io::Result<Option<u64>> {
+        let stat = rustix::fs::statvfs(dir)?;
+        Ok((stat.f_blocks > 0).then(|| stat.f_blocks.saturating_mul(stat.f_frsize)))
+    }
+
     fn free_files(&self, dir: &Path) -> io::Result<Option<u64>> {
         let stat = rustix::fs::statvfs(dir)?;
         Ok((stat.f_files > 0).then_some(stat.f_favail))

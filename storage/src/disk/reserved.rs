@@ -187,6 +187,10 @@ impl Disk for ReservedDisk {
         self.inner.disk.free_bytes(dir)
     }
 
+    fn size_bytes(&self, dir: &Path) -> io::Result<Option<u64>> {
+        self.inner.disk.size_bytes(dir)
+    }
+
     fn free_files(&self, dir: &Path) -> io::Result<Option<u64>> {
         self.inner.disk.free_files(dir)
     }

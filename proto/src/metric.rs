@@ -1,0 +1,143 @@
+//! What the metrics of coordinators and agents have in common: how one is listed, the bounds of histograms, and
+//! what both tell of their process, by the names that Prometheus's own clients use.
+
+use std::time::Duration;
+
+use proto_types::LogTime;
+
+/// Kind of a metric.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetricKind {
+    /// Only grows.
+    Counter,
+    /// Goes up and down.
+    Gauge,
+    /// A distribution.
+    Histogram,
+}
+
+/// One metric.
+#[derive(Debug, Clone, Copy)]
+pub struct Metric {
+    /// Its name, with its unit.
+    pub name: &'static str,
+    /// Its kind.
+    pub kind: MetricKind,
+    /// What it says.
+    pub help: &'static str,
+}
+
+/// A constant for each name, and the list of all. Behind the first line stand those that are named elsewhere.
+#[macro_export]
+macro_rules! metric_names {
+    ($(#[$doc:meta])* $list:ident $(+ $other:ident)*; $($constant:ident $kind:ident $name:literal $help:literal;)*) => {
+        $(const $constant: &str = $name;)*
+        $(#[$doc])*
+        pub const $list: &[$crate::metric::Metric] = &[
+            $($crate::metric::Metric { name: $name, kind: $crate::metric::MetricKind::$kind, help: $help },)*
+            $($other,)*
+        ];
+    };
+}
+
+/// Its value is 1, and its labels tell.
+pub const BUILD_INFO: Metric = Metric {
+    name: "strongroom_build_info",
+    kind: MetricKind::Gauge,
+    help: "1, by program (coordinator, agent) and version; of an agent also by `member_cluster`.",
+};
+
+/// Coordinators and agents tell it of what they know.
+pub const CERTIFICATE_EXPIRY: Metric = Metric {
+    name: "strongroom_certificate_expiry_timestamp_seconds",
+    kind: MetricKind::Gauge,
+    help: "When a certificate ends, by party: a `coordinator`'s own, that of its `authority`, and that of each \
+           cluster's `agent` (by `member_cluster`; NaN once it is revoked or deleted). An agent tells its own.",
+};
+
+metric_names! {
+    /// What both programs tell of themselves.
+    COMMON + BUILD_INFO + CERTIFICATE_EXPIRY;
+    CPU Counter "process_cpu_seconds_total" "Processor time of the process, user and system, in whole seconds.";
+    RESIDENT Gauge "process_resident_memory_bytes" "Resident memory of the process.";
+    VIRTUAL Gauge "process_virtual_memory_bytes" "Virtual memory of the process.";
+    THREADS Gauge "process_threads" "Threads of the process.";
+    OPEN_FILES Gauge "process_open_fds" "Files and connections that the process has open.";
+    OPEN_FILES_MAX Gauge "process_max_fds" "Files and connections that the process may have open.";
+    STARTED Gauge "process_start_time_seconds" "When the process began to serve, in seconds since 1970.";
+}
+
+/// Bounds of every histogram, in seconds: from a fast fsync to the hours of a large upload.
+pub const SECONDS: [f64; 21] = [
+    0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 20.0, 60.0, 120.0,
+    300.0, 600.0, 1800.0, 3600.0, 7200.0, 21600.0,
+];
+
+/// Between two looks at the process.
+pub const PROCESS_EVERY: Duration = Duration::from_secs(5);
+/// Linux tells programs their times in hundredths of a second, whatever its own tick is.
+const TICKS_PER_SECOND: u64 = 100;
+
+/// A number as metrics have it. Above 2^53 it is off by a few, which nobody sees.
+#[must_use]
+#[allow(clippy::cast_precision_loss)]
+pub const fn as_f64(value: u64) -> f64 {
+    value as f64
+}
+
+/// Seconds since 1970.
+#[must_use]
+pub fn seconds(time: LogTime) -> f64 {
+    as_f64(time.as_millis()) / 1000.0
+}
+
+/// What `/proc/self` says now of this process, which `began` then. What it does not say is left out. The rest of
+/// `/proc`, with the time of the boot, is hidden by our units.
+#[must_use]
+pub fn process(began: LogTime) -> Vec<(Metric, u64)> {
+    let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
+    // The directory that is being read is one of them.
+    let open = std::fs::read_dir("/proc/self/fd").map(|all| all.count().saturating_sub(1) as u64);
+    let told = figures(&read("stat"), &read("status"), &read("limits")).into_iter();
+    let told = told.chain([(OPEN_FILES, open.ok()), (STARTED, Some(began.as_millis() / 1000))]);
+    let metric = |name| COMMON.iter().copied().find(|metric| metric.name == name);
+    told.filter_map(|(name, value)| metric(name).zip(value)).collect()
+}
+
+/// By proc(5). Pure.
+fn figures(stat: &str, status: &str, limits: &str) -> [(&'static str, Option<u64>); 5] {
+    // The second field is the program's name, in brackets, and may hold anything.
+    let field = |number: usize| -> Option<u64> {
+        stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.parse().ok()
+    };
+    let after = |text: &str, words: &str| -> Option<u64> {
+        let line = text.lines().find_map(|line| line.strip_prefix(words))?;
+        line.split_whitespace().next()?.parse().ok()
+    };
+    let ticks = field(14).zip(field(15)).map(|(user, system)| user + system);
+    [
+        (CPU, ticks.map(|ticks| ticks / TICKS_PER_SECOND)),
+        (RESIDENT, after(status, "VmRSS:").map(|kibibytes| kibibytes * 1024)),
+        (VIRTUAL, field(23)),
+        (THREADS, field(20)),
+        (OPEN_FILES_MAX, after(limits, "Max open files")),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_of_a_process_are_read_whatever_its_name_is() {
+        let stat =
+            "7 (a) b (c) S 1 7 7 0 -1 4194304 84 0 0 0 250 160 9 9 20 0 12 0 4500 2654208 229 0";
+        let status = "VmHWM:\t 9 kB\nVmRSS:\t     916 kB\n";
+        let limits =
+            "Max processes 5 6 processes\nMax open files            1024    4096   files\n";
+        let told = figures(stat, status, limits).map(|(_, value)| value);
+        assert_eq!(told, [4, 916 * 1024, 2_654_208, 12, 1024].map(Some));
+        assert_eq!(figures("", "", "").map(|(_, value)| value), [None; 5]);
+        assert_eq!(process(LogTime::ZERO).len(), 7);
+    }
+}

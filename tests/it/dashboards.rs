@@ -1,0 +1,157 @@
+//! What can be said of `deploy/grafana` and `deploy/prometheus` without a fleet. `alerts.rs` runs them against one.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use proto::metric::{COMMON, Metric, MetricKind};
+use serde_json::Value;
+use tests::grafana::{dashboards, panels, queries};
+use tests::prometheus::{self, list, rules};
+use tests::skip::skip;
+
+/// Metrics that no panel and no rule shows: others say the same, or they are for whoever looks for a bug.
+const NOT_SHOWN: [&str; 16] = [
+    "process_threads",
+    "process_virtual_memory_bytes",
+    "strongroom_agent_backups_total",
+    "strongroom_agent_uploaded_bytes_total",
+    "strongroom_audit_head_number",
+    "strongroom_audit_segments_total",
+    "strongroom_bundles_stored_total",
+    "strongroom_raft_last_log_index",
+    "strongroom_raft_leader_changes_total",
+    "strongroom_raft_proposals_rejected_total",
+    "strongroom_raft_quorum_ack_age_seconds",
+    "strongroom_raft_quorum_ack_timestamp_seconds",
+    "strongroom_raft_snapshot_age_seconds",
+    "strongroom_raft_snapshot_timestamp_seconds",
+    "strongroom_snapshot_age_seconds",
+    "strongroom_uploads_total",
+];
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn metrics() -> impl Iterator<Item = &'static Metric> {
+    coordinator::telemetry::METRICS.iter().chain(agent::METRICS).chain(COMMON)
+}
+
+/// The metrics that an expression names; the error is a name that none has.
+fn named(expression: &str) -> Result<BTreeSet<&'static str>, &str> {
+    let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let ours = words.filter(|word| word.starts_with("strongroom_") || word.starts_with("process_"));
+    ours.map(|word| {
+        let is_it = |metric: &&Metric| match (metric.kind, word.strip_prefix(metric.name)) {
+            (MetricKind::Histogram, end) => matches!(end, Some("_bucket" | "_sum" | "_count")),
+            (_, end) => end == Some(""),
+        };
+        metrics().find(is_it).map(|metric| metric.name).ok_or(word)
+    })
+    .collect()
+}
+
+#[test]
+fn dashboards_and_rules_name_metrics_that_exist_and_leave_out_few() {
+    assert_eq!(named("1 + strongroom_cluster_pionts{}"), Err("strongroom_cluster_pionts"));
+    let of_rules = rules().into_iter().map(|rule| text(&rule["expr"]).to_owned());
+    let mut left: BTreeSet<_> = metrics().map(|metric| metric.name).collect();
+    for expression in queries().into_iter().map(|query| query.expression).chain(of_rules) {
+        for name in named(&expression).expect("a metric") {
+            left.remove(name);
+        }
+    }
+    assert_eq!(left, NOT_SHOWN.into());
+}
+
+#[test]
+fn dashboards_have_units_words_variables_and_a_place_for_each_panel() {
+    let uids: BTreeSet<_> = dashboards().iter().map(|(_, d)| text(&d["uid"]).to_owned()).collect();
+    assert_eq!(uids.len(), 3);
+    for (name, dashboard) in dashboards() {
+        let variables = list(&dashboard["templating"]["list"]).iter().map(|v| text(&v["name"]));
+        let variables: Vec<_> = variables.collect();
+        // Grafana's own begin with two underscores.
+        for behind in dashboard.to_string().split('$').skip(1) {
+            let behind = behind.trim_start_matches('{');
+            let word = behind.split(|c: char| !c.is_ascii_lowercase() && c != '_').next();
+            let word = word.unwrap_or_default();
+            assert!(word.starts_with("__") || variables.contains(&word), "{name}: ${word}");
+        }
+        for behind in dashboard.to_string().split("\"/d/").skip(1) {
+            assert!(
+                uids.iter().any(|uid| behind.starts_with(&format!("{uid}?"))),
+                "{name}: a link"
+            );
+        }
+        let (mut ids, mut titles, mut cells) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for panel in panels(&dashboard) {
+            let place = format!("{name}/{}", text(&panel["title"]));
+            assert!(ids.insert(panel["id"].as_u64().expect("an id")), "{place}: its id is taken");
+            let [x, y, w, h] = ["x", "y", "w", "h"].map(|k| panel["gridPos"][k].as_u64().expect(k));
+            let mut own = (x..x + w).flat_map(|x| (y..y + h).map(move |y| (x, y)));
+            assert!(x + w <= 24 && own.all(|cell| cells.insert(cell)), "{place}: no room");
+            if panel["type"] == "row" {
+                continue;
+            }
+            assert!(titles.insert(place.clone()), "{place} is there twice");
+            assert_eq!(panel["datasource"]["uid"], "${datasource}", "{place}");
+            assert_ne!(text(&panel["description"]), "", "{place}");
+            assert_ne!(text(&panel["fieldConfig"]["defaults"]["unit"]), "", "{place}");
+            let targets = list(&panel["targets"]);
+            let letters: BTreeSet<_> = targets.iter().map(|t| text(&t["refId"])).collect();
+            assert!(!targets.is_empty() && letters.len() == targets.len(), "{place}");
+            // Two fleets in one Prometheus are never added up.
+            for expression in targets.iter().map(|target| text(&target["expr"])) {
+                let chosen = expression.matches("{job=").count();
+                assert!(chosen > 0 && chosen == expression.matches('{').count(), "{place}");
+            }
+        }
+    }
+}
+
+#[test]
+fn dashboards_every_rule_has_a_runbook_a_test_and_a_word_when_its_metric_is_absent() {
+    let read = |path: &str| std::fs::read_to_string(tests::binary::workspace().join(path));
+    let page = read("docs/operations/alerts.md").expect("the page");
+    let tested = prometheus::file("strongroom.rules.test.yml");
+    let rules = rules();
+    let absent = rules.iter().find(|rule| rule["alert"] == "StrongroomMetricsAbsent");
+    let looked_for = named(text(&absent.expect("the rule")["expr"])).expect("metrics");
+    for rule in &rules {
+        let name = text(&rule["alert"]);
+        let runbook = format!("docs/operations/alerts.md#{}", name.to_lowercase());
+        assert_eq!(rule["annotations"]["runbook"], runbook);
+        assert!(page.contains(&format!("\n## {name}\n")), "{name} has no runbook");
+        let cases = list(&tested["tests"]).iter().flat_map(|test| list(&test["alert_rule_test"]));
+        let cases = cases.filter(|case| case["alertname"] == name);
+        let fires: Vec<_> = cases.map(|case| !list(&case["exp_alerts"]).is_empty()).collect();
+        assert!(
+            fires.starts_with(&[false, true]) && fires.ends_with(&[false]),
+            "{name}: {fires:?}"
+        );
+        for metric in named(text(&rule["expr"])).expect("metrics") {
+            // Agents need not be scraped.
+            assert!(
+                looked_for.contains(metric) || metric.starts_with("strongroom_agent_"),
+                "{metric}"
+            );
+        }
+    }
+}
+
+#[test]
+fn dashboards_promtool_takes_the_config_and_the_rules_keep_their_real_times() {
+    if let Err(why) = prometheus::available() {
+        return skip("dashboards_promtool_*", &why);
+    }
+    for words in
+        [["check", "config", "prometheus.yml"], ["test", "rules", "strongroom.rules.test.yml"]]
+    {
+        let done =
+            Command::new("promtool").args(words).current_dir(prometheus::directory()).output();
+        let done = done.expect("promtool runs");
+        let said = [done.stdout, done.stderr].concat();
+        assert!(done.status.success(), "{}", String::from_utf8_lossy(&said));
+    }
+}
