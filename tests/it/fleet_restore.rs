@@ -192,6 +192,8 @@ async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
     for kind in ["restored", "head-rolled-back"] {
         assert!(findings.iter().any(|found| found == kind), "{kind} in {findings:?}");
     }
+    let told = before.agent.cli.json(&["finding", "list"]).await.to_string();
+    assert!(told.contains("from a snapshot of 20") && !told.contains("log time 1"), "{told}");
     let second = Tree::read(&before.source);
     for (at, tree) in [("1", &before.first), ("1000001", &second)] {
         let out = before.fleet.scratch("out").join(at);

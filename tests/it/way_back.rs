@@ -41,7 +41,10 @@ async fn bad_input_wrong_short_and_missing_keys_and_truncated_exports_restore_no
     let recovery = fleet.recovery_files();
     let out = fleet.scratch("out").join("restored");
     let export = fleet.scratch("export").join("harbour-1.srx");
-    agent.cli.json(&["backup", "export", "--point", "harbour@1", "--out", text(&export)]).await;
+    let newest = ["backup", "export", "harbour", "--out", text(&export)];
+    let early = agent.cli.run(&[&newest[..], &["--at", "2020-01-01"]].concat()).await;
+    assert_eq!(early.error().0, "POINT_NOT_FOUND");
+    assert_eq!(agent.cli.json(&newest).await["point"], "harbour@1");
 
     let cluster = ["--cluster", "harbour"];
     let file = ["--from", text(&export)];

@@ -21,13 +21,14 @@ use proto::v1::catalog_client::CatalogClient;
 use proto_types::{ByteCount, PointName};
 use serde::Serialize;
 
-use super::opening::{in_fleet, point_name};
+use super::opening::{in_fleet, no_point, point_name};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::operator;
 use crate::output::count;
 use crate::progress;
 use crate::views::{PointView, point_rows, revoked_line};
+use crate::when::Sense;
 
 /// Verbs about recovery points.
 #[derive(Debug, Subcommand)]
@@ -184,12 +185,16 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     if let Some(directory) = &arguments.offline {
         return offline::export(directory, &arguments, context).await;
     }
+    let at = arguments.choice.at.as_ref();
+    let at = at.map(|text| context.moment("--at", text, Sense::AsOf)).transpose()?;
+    let newest = at.as_ref().map_or(PointSelector::Newest, |at| PointSelector::At(at.time));
     let (cluster, selector) = match (&arguments.point, &arguments.choice.cluster) {
         (Some(point), _) => (&point.cluster, PointSelector::Sequence(point.sequence)),
-        (None, Some(cluster)) => (cluster, PointSelector::Newest),
+        (None, Some(cluster)) => (cluster, newest),
         (None, None) => return Err(CliError::usage("name the point, or its cluster")),
     };
-    let found = in_fleet(context, cluster, selector, ReadPurpose::Export).await?;
+    let found = in_fleet(context, cluster, selector, ReadPurpose::Export).await;
+    let found = found.map_err(|error| no_point(error, cluster, at.as_ref()))?;
     let info = found.store.point();
     let point = format!("{cluster}@{}", info.sequence);
     for proof in info.proofs.iter().filter(|proof| proof.state != "proved") {

@@ -23,7 +23,7 @@ pub enum Verb {
     Add(members::AddArgs),
     /// Make a one-time token by which a coordinator joins (role admin)
     Token(token::TokenArgs),
-    /// Let a coordinator vote, once it has caught up and holds the bundles (role admin)
+    /// Let a coordinator vote, once it has caught up and a majority of the new voters holds every bundle (role admin)
     Promote(members::ChangeArgs),
     /// Remove a coordinator for ever (role admin)
     Remove(members::ChangeArgs),

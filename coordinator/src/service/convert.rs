@@ -181,10 +181,21 @@ pub(super) fn finding(
         severity: v1::Severity::from(row.severity).into(),
         since_ms: row.since.as_millis(),
         last_seen_ms: row.last_seen.as_millis(),
-        message: row.message.clone(),
+        message: with_date(key, &row.message).unwrap_or_else(|| row.message.clone()),
         remedy: row.remedy.clone(),
         cluster_name,
     }
+}
+
+/// The words of `restored` with the snapshot's time as people read it. In the state they stay as they are: every
+/// version has to make the same ones of the same log entry (invariant R1).
+fn with_date(key: &FindingKey, message: &str) -> Option<String> {
+    let is_it =
+        key.scope == Scope::Fleet && key.kind == coordinator_core::finding_kinds::RESTORED.name;
+    let (before, rest) = message.split_once("log time ").filter(|_| is_it)?;
+    let (millis, after) = rest.split_once(" ms")?;
+    let at = jiff::Timestamp::from_millisecond(millis.parse().ok()?).ok()?;
+    Some(format!("{before}{at:.0}{after}"))
 }
 
 /// The scope that a message's ids name.

@@ -21,7 +21,7 @@ use crate::verbs::opening::no_point;
 use crate::when::Sense;
 use crate::{progress, when};
 
-/// Which points of a data directory.
+/// Which points, where none is named.
 #[derive(Debug, Args)]
 pub struct ChoiceArgs {
     /// The point, or a cluster for its newest one; with --offline its newest complete one [default with --offline:
@@ -30,9 +30,9 @@ pub struct ChoiceArgs {
     pub cluster: Option<String>,
     /// The newest one committed at or before this moment, instead of the newest of all; a day alone: at
     /// its end
-    #[arg(long, value_name = "TIME", requires = "offline", conflicts_with_all = ["point", "all"])]
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["point", "all"])]
     pub at: Option<String>,
-    /// Every point that is complete here
+    /// With --offline: every point that is complete there
     #[arg(long, requires = "offline", conflicts_with = "point")]
     pub all: bool,
 }

@@ -95,6 +95,8 @@ impl HomeView {
         );
         text.push_str(if self.settled {
             ", nothing is left to move\n"
+        } else if there >= self.bundles {
+            ", and the move ends once the leader has found them all there\n"
         } else {
             ", the others are being moved\n"
         });
@@ -153,4 +155,19 @@ pub(super) async fn run(arguments: &BundlesArgs, context: &Context) -> Result<()
     };
     let view = HomeView::of(status.unwrap_or_default());
     context.screen.show(&view, HomeView::describe)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bundles_that_are_all_there_leave_no_others_to_be_moved() {
+        let told = |on_disks| {
+            let status = v1::BundleHomeStatus { bundles: 664, on_disks, ..Default::default() };
+            HomeView::of(status).describe()
+        };
+        assert!(told(600).contains("600 there, the others are being moved"));
+        assert!(told(664).contains("664 there, and the move ends once"));
+    }
 }
