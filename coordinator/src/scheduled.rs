@@ -244,11 +244,19 @@ async fn save_to_target(
 ) -> Result<(Arc<Target>, Saved), Failure> {
     // Anew for each: credentials rotate, and what was missing the last time may be there now.
     let target = Arc::new(Target::open(config)?);
+    let bytes_max = {
+        let state = shared.raft.local().state;
+        let bundles = state.bundles().take_while(|_| config.include_bundles);
+        plan::bytes_max(bundles.map(|(_, row)| row.facts.bytes))
+    };
+    target.require_fitting(bytes_max)?;
     let mut stream = shared.save_scheduled_snapshot(config.include_bundles);
     let (sender, receiver) = mpsc::channel(PARTS_IN_FLIGHT);
     let writing = {
         let target = target.clone();
-        shared.env.blocking("write-scheduled-snapshot", move || target.save(due, receiver))
+        shared
+            .env
+            .blocking("write-scheduled-snapshot", move || target.save(due, bytes_max, receiver))
     };
     // Owns the sender: the writer's parts end with it.
     let reading = async move {

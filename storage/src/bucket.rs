@@ -6,38 +6,73 @@
 //! length and is tried again by itself.
 
 mod directory;
+mod error;
 mod open;
+mod options;
+mod patience;
 pub mod sim;
 mod transfer;
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use futures::{FutureExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
-    PutOptions, PutPayload,
+    GetOptions, GetRange, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
 };
 use proto_types::{Code, Sha256};
 use tokio::runtime::{EnterGuard, Handle};
 
+use error::{Action, Cause};
+pub use error::{BucketError, READ_ONLY_ADVICE};
+use open::Scheme;
 pub use open::{BucketSettings, SettingsError};
 pub use transfer::{ObjectReader, ObjectWriter};
 
-/// Bytes of one part of a long upload, and of one piece of a long read.
+/// Bytes of one piece of a long read, and of one part of a long upload at least.
 pub const PART_BYTES: usize = 8 << 20;
-/// Of an error of the store, which may quote a whole answer.
-const REASON_BYTES_MAX: usize = 400;
+/// A put that meets another one of the same name is tried so often,
+const PUTS: u32 = 5;
+/// with pauses that grow by this.
+const PUT_PAUSE: Duration = Duration::from_millis(100);
+
+/// What stores take, and how long they may take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limits {
+    /// Parts of one upload: S3 and Google take 10,000, Azure more.
+    pub parts_max: u64,
+    /// Bytes of one object.
+    pub object_bytes_max: u64,
+    /// After this a short request is sent again; long ones get a multiple.
+    pub silence: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { parts_max: 10_000, object_bytes_max: 5 << 40, silence: Duration::from_secs(15) }
+    }
+}
 
 /// Where objects are kept: a store and a prefix that all names begin with. Cheap to clone.
 #[derive(Clone)]
 pub struct Bucket {
-    way: Arc<RwLock<Arc<dyn ObjectStore>>>,
+    way: Arc<RwLock<Way>>,
     prefix: Path,
     waits: Waits,
     shown: Arc<str>,
+    scheme: Scheme,
+    limits: Limits,
+}
+
+/// How the store is asked.
+#[derive(Clone)]
+struct Way {
+    store: Arc<dyn ObjectStore>,
+    /// Takes its place when the store turns out to know no checksums.
+    without_checksums: Option<Arc<dyn ObjectStore>>,
 }
 
 /// How a call waits for the store.
@@ -54,6 +89,12 @@ impl Waits {
         match self {
             Self::On(runtime) => runtime.block_on(request),
             Self::Never => request.now_or_never().expect("a store in memory answers at once"),
+        }
+    }
+
+    fn pause(&self, time: Duration) {
+        if let Self::On(runtime) = self {
+            runtime.block_on(async { tokio::time::sleep(time).await });
         }
     }
 
@@ -96,80 +137,93 @@ pub struct Listed {
     pub bytes: u64,
 }
 
-/// Why something could not be done with an object.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot {action} {name} in {bucket}: {}", reason(source))]
-pub struct BucketError {
-    action: &'static str,
-    name: String,
-    bucket: String,
-    source: Box<object_store::Error>,
-}
-
-/// What the store said, cut where it goes on for pages.
-fn reason(error: &object_store::Error) -> String {
-    let mut text = error.to_string();
-    if text.len() > REASON_BYTES_MAX {
-        text.truncate(text.floor_char_boundary(REASON_BYTES_MAX));
-        text.push('…');
-    }
-    text.replace(['\n', '\r'], " ")
-}
-
-impl BucketError {
-    /// Whether there is no such object.
-    #[must_use]
-    pub fn is_not_found(&self) -> bool {
-        matches!(*self.source, object_store::Error::NotFound { .. })
-    }
-
-    /// The stable code.
-    #[must_use]
-    pub fn code(&self) -> Code {
-        match &*self.source {
-            object_store::Error::NotFound { .. } => Code::BundleNotFound,
-            object_store::Error::AlreadyExists { .. }
-            | object_store::Error::Precondition { .. } => Code::AlreadyExists,
-            _ => Code::Unavailable,
-        }
-    }
-}
-
 impl Bucket {
     /// Wraps a store that is there already; every name begins with `prefix`.
     #[must_use]
     pub fn over(store: Arc<dyn ObjectStore>, prefix: &str, runtime: Handle) -> Self {
-        let shown = format!("{store}");
-        let waits = Waits::On(runtime);
-        Self::new(store, Path::from(prefix), waits, shown.into())
+        let shown = store.to_string();
+        let way = Way { store, without_checksums: None };
+        Self::new(way, Path::from(prefix), Waits::On(runtime), &shown)
     }
 
-    fn new(store: Arc<dyn ObjectStore>, prefix: Path, waits: Waits, shown: Arc<str>) -> Self {
-        Self { way: Arc::new(RwLock::new(store)), prefix, waits, shown }
+    /// Of no provider.
+    fn new(way: Way, prefix: Path, waits: Waits, shown: &str) -> Self {
+        let (way, shown) = (Arc::new(RwLock::new(way)), shown.into());
+        Self { way, prefix, waits, shown, scheme: Scheme::File, limits: Limits::default() }
     }
 
     /// From now on, this bucket and its clones ask the way that `other` does: the same place, with
     /// other credentials. What is under way goes on as it began.
     pub fn go_as(&self, other: &Self) {
-        let way = other.store();
+        let way = other.way();
         *self.way.write().unwrap_or_else(PoisonError::into_inner) = way;
     }
 
-    fn store(&self) -> Arc<dyn ObjectStore> {
+    fn way(&self) -> Way {
         self.way.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn store(&self) -> Arc<dyn ObjectStore> {
+        self.way().store
     }
 
     fn path(&self, name: &str) -> Path {
         name.split('/').fold(self.prefix.clone(), |path, part| path.join(part))
     }
 
-    fn failed(
+    fn failed(&self, action: Action, name: &str, cause: impl Into<Cause>) -> BucketError {
+        let what = if name.is_empty() { self.to_string() } else { format!("{name} in {self}") };
+        BucketError::new(action, what, self.scheme, cause.into())
+    }
+
+    /// Why an object was not read. S3 refuses a name that is free as it refuses one that is forbidden, to all
+    /// who may not list the whole bucket: a list tells which it is, or which right is missing.
+    fn unread(&self, name: &str, error: object_store::Error) -> BucketError {
+        if self.scheme != Scheme::S3
+            || !matches!(error, object_store::Error::PermissionDenied { .. })
+        {
+            return self.failed(Action::Read, name, error);
+        }
+        let (path, store) = (self.path(name), self.store());
+        match self.waits.block_on(store.list_with_delimiter(path.parent().as_ref())) {
+            Ok(listed) if listed.objects.iter().any(|object| object.location == path) => {
+                self.failed(Action::Read, name, error)
+            }
+            Ok(_) => {
+                let absent = Cause::Own(Code::BundleNotFound, "it is not there".to_owned());
+                self.failed(Action::Read, name, absent)
+            }
+            Err(error) => self.failed(Action::List, "", error),
+        }
+    }
+
+    /// Makes the first request of a write. A store that refuses its checksum is sent none from now on.
+    fn write<T>(
         &self,
-        action: &'static str,
-        name: &str,
-    ) -> impl FnOnce(object_store::Error) -> BucketError {
-        let (name, bucket) = (name.to_owned(), self.shown.to_string());
-        move |source| BucketError { action, name, bucket, source: Box::new(source) }
+        request: impl AsyncFn(&dyn ObjectStore) -> object_store::Result<T>,
+    ) -> object_store::Result<T> {
+        let Way { store, without_checksums } = self.way();
+        match (self.waits.block_on(request(&*store)), without_checksums) {
+            (Err(error), Some(store)) if error::knows_no_checksum(&error) => {
+                let written = self.waits.block_on(request(&*store))?;
+                tracing::info!(bucket = %self, "the store knows no checksums: none are sent");
+                let mut way = self.way.write().unwrap_or_else(PoisonError::into_inner);
+                // Unless other credentials came meanwhile.
+                if way.without_checksums.as_ref().is_some_and(|now| Arc::ptr_eq(now, &store)) {
+                    *way = Way { store, without_checksums: None };
+                }
+                Ok(written)
+            }
+            (written, _) => written,
+        }
+    }
+
+    fn put(&self, name: &str, bytes: &PutPayload, mode: &PutMode) -> object_store::Result<()> {
+        let path = self.path(name);
+        self.write(async |store| {
+            let options = PutOptions { mode: mode.clone(), ..PutOptions::default() };
+            store.put_opts(&path, bytes.clone(), options).await.map(drop)
+        })
     }
 
     /// Puts an object of a few megabytes where there is none of this name.
@@ -177,24 +231,23 @@ impl Bucket {
     /// # Errors
     /// As the store reports it.
     pub fn put_new(&self, name: &str, bytes: impl Into<PutPayload>) -> Result<Put, BucketError> {
-        let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
-        let path = self.path(name);
-        match self.waits.block_on(self.store().put_opts(&path, bytes.into(), options)) {
-            Ok(_) => Ok(Put::Created),
-            Err(object_store::Error::AlreadyExists { .. }) => Ok(Put::Existed),
-            Err(error) => Err(self.failed("write", name)(error)),
+        let bytes = bytes.into();
+        for tried in 0..PUTS {
+            self.waits.pause(PUT_PAUSE * tried);
+            match self.put(name, &bytes, &PutMode::Create) {
+                Ok(()) => return Ok(Put::Created),
+                // The library says so of S3's 409, too, which means: another request was at this name, try again.
+                Err(object_store::Error::AlreadyExists { .. }) => {
+                    if self.size(name)?.is_some() {
+                        return Ok(Put::Existed);
+                    }
+                }
+                Err(error) => return Err(self.failed(Action::Write, name, error)),
+            }
         }
-    }
-
-    /// Begins an object of any length. Nothing is there under its name before
-    /// [`ObjectWriter::finish`] has returned.
-    ///
-    /// # Errors
-    /// As the store reports it.
-    pub fn writer(&self, name: &str) -> Result<ObjectWriter, BucketError> {
-        let upload = self.waits.block_on(self.store().put_multipart(&self.path(name)));
-        let upload = upload.map_err(self.failed("begin to write", name))?;
-        Ok(ObjectWriter::new(self.clone(), name, upload))
+        let text =
+            format!("the store said {PUTS} times that the name is in use, and shows nothing");
+        Err(self.failed(Action::Write, name, Cause::Own(Code::Unavailable, text)))
     }
 
     /// The length of an object, if there is one.
@@ -202,10 +255,11 @@ impl Bucket {
     /// # Errors
     /// As the store reports it; absence is no error.
     pub fn size(&self, name: &str) -> Result<Option<u64>, BucketError> {
-        match self.waits.block_on(self.store().head(&self.path(name))) {
+        let found = self.waits.block_on(self.store().head(&self.path(name)));
+        match found.map_err(|error| self.unread(name, error)) {
             Ok(found) => Ok(Some(found.size)),
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(self.failed("look at", name)(error)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error),
         }
     }
 
@@ -225,7 +279,7 @@ impl Bucket {
             let from = offset + read.len() as u64;
             let length = (bytes_max - read.len()).min(PART_BYTES) as u64;
             let piece = self.waits.block_on(self.piece(&path, from, length));
-            let Some(piece) = piece.map_err(self.failed("read", name))? else { break };
+            let Some(piece) = piece.map_err(|error| self.unread(name, error))? else { break };
             let is_last = (piece.len() as u64) < length;
             read.extend_from_slice(&piece);
             if is_last {
@@ -247,7 +301,10 @@ impl Bucket {
         let asked = store.get_opts(path, GetOptions { range, ..GetOptions::default() }).await;
         match asked {
             Ok(answer) => answer.bytes().await.map(Some),
-            Err(error @ object_store::Error::NotFound { .. }) => Err(error),
+            Err(
+                error @ (object_store::Error::NotFound { .. }
+                | object_store::Error::PermissionDenied { .. }),
+            ) => Err(error),
             // A range behind the end is an error of its own in every store: only the length tells.
             Err(error) => match store.head(path).await {
                 Ok(found) if found.size <= from => Ok(None),
@@ -266,7 +323,7 @@ impl Bucket {
         let mut bytes = 0;
         loop {
             let piece = self.waits.block_on(self.piece(&path, bytes, PART_BYTES as u64));
-            let Some(piece) = piece.map_err(self.failed("read back", name))? else { break };
+            let Some(piece) = piece.map_err(|error| self.unread(name, error))? else { break };
             hash.update(&piece);
             bytes += piece.len() as u64;
             if piece.len() < PART_BYTES {
@@ -289,19 +346,8 @@ impl Bucket {
     pub fn delete(&self, name: &str) -> Result<(), BucketError> {
         match self.waits.block_on(self.store().delete(&self.path(name))) {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("delete", name)(error)),
+            Err(error) => Err(self.failed(Action::Delete, name, error)),
         }
-    }
-
-    /// Copies an object over whatever has the other name.
-    ///
-    /// # Errors
-    /// As the store reports it; see [`BucketError::is_not_found`].
-    pub fn copy(&self, from: &str, to: &str) -> Result<(), BucketError> {
-        let (source, target) = (self.path(from), self.path(to));
-        let store = self.store();
-        let copying = store.copy_opts(&source, &target, CopyOptions::new());
-        self.waits.block_on(copying).map_err(self.failed("copy", from))
     }
 
     /// The objects whose names begin with this directory (empty: all), by name. For people and
@@ -313,7 +359,10 @@ impl Bucket {
         let prefix = if directory.is_empty() { self.prefix.clone() } else { self.path(directory) };
         let store = self.store();
         let listing = store.list(Some(&prefix)).try_collect::<Vec<_>>();
-        let found = self.waits.block_on(listing).map_err(self.failed("list", directory))?;
+        let found = self
+            .waits
+            .block_on(listing)
+            .map_err(|error| self.failed(Action::List, directory, error))?;
         let mut listed: Vec<Listed> = found
             .into_iter()
             .filter_map(|meta| {
@@ -337,7 +386,7 @@ impl Bucket {
             }
             std::future::ready(Ok(()))
         });
-        self.waits.block_on(listing).map_err(self.failed("list", ""))
+        self.waits.block_on(listing).map_err(|error| self.failed(Action::List, "", error))
     }
 
     /// The name below the prefix.
@@ -376,7 +425,9 @@ mod tests {
         assert_eq!(bucket.read_range("x/one", 10, 10).unwrap(), [0_u8; 0]);
         assert_eq!(bucket.read_range("x/one", 50, 10).unwrap(), [0_u8; 0]);
         assert!(bucket.read_range("x/two", 0, 10).unwrap_err().is_not_found());
-        bucket.copy("x/one", "y").unwrap();
+        let digest = Sha256::digest([1; 10]);
+        assert_eq!(bucket.copy("x/one", "z", &[0; 32]).unwrap(), digest, "not what was meant");
+        assert_eq!(bucket.copy("x/one", "y", &digest).unwrap(), digest);
         let names: Vec<_> = bucket.list("").unwrap().into_iter().map(|o| o.name).collect();
         assert_eq!(names, ["x/one", "y"]);
         let other = Bucket::over(store, "", runtime.handle().clone());
@@ -392,7 +443,7 @@ mod tests {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let bucket = Bucket::over(Arc::new(InMemory::new()), "", runtime.handle().clone());
         let content: Vec<u8> = (0..PART_BYTES * 2 + 777).map(|i| (i % 251) as u8).collect();
-        let mut writer = bucket.writer("long").unwrap();
+        let mut writer = bucket.writer("long", content.len() as u64).unwrap();
         for piece in content.chunks(1_000_003) {
             writer.write_all(piece).unwrap();
         }
@@ -403,7 +454,7 @@ mod tests {
         assert!(read == content);
         let digest: [u8; 32] = Sha256::digest(&content);
         assert_eq!(bucket.digest("long").unwrap(), (digest, content.len() as u64));
-        let mut given_up = bucket.writer("given-up").unwrap();
+        let mut given_up = bucket.writer("given-up", content.len() as u64).unwrap();
         given_up.write_all(&content).unwrap();
         given_up.abort();
         assert_eq!(bucket.size("given-up").unwrap(), None);

@@ -275,7 +275,7 @@ pub enum BundleError {
         found: BundleId,
     },
     /// The object store said no, or nothing.
-    #[error("{source}")]
+    #[error(transparent)]
     Bucket {
         /// What it said.
         source: Box<BucketError>,

@@ -74,3 +74,16 @@ async fn one_down_is_a_line_when_it_goes_one_when_it_is_back_and_a_finding_meanw
     .await;
     fleet.assert_quiet(&[]);
 }
+
+#[tokio::test]
+async fn log_as_text_has_no_colours_in_a_pipe() {
+    let fleet = Fleet::prepare(Settings::default()).await;
+    let mut command = std::process::Command::new(strongroom());
+    tests::cli::forget_settings(&mut command);
+    command
+        .args(["coordinator", "run", "--stop-with-stdin", "--config"])
+        .arg(fleet.node(1).config());
+    command.env("TERM", "xterm-256color").env_remove("NO_COLOR");
+    let log = tests::Cli::finish(command).await.stderr;
+    assert!(log.contains(" INFO ") && !log.contains('\u{1b}'), "{log:?}");
+}

@@ -1,5 +1,5 @@
 //! Programs of Kubernetes that the tests talk to: found or built by `tests/peers/find`, which says in
-//! what order; and Vault and Consul, as `tests/peers/servers` installs them. Nothing stands in for them.
+//! what order; and Vault, Consul and MinIO, as `tests/peers/servers` installs them. Nothing stands in for them.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -60,7 +60,7 @@ pub fn tied(program: &Path) -> Command {
     command
 }
 
-/// Where this version of Vault or Consul is.
+/// Where this version of Vault, Consul or MinIO is.
 ///
 /// # Errors
 /// In words what to do where it is not.

@@ -1,30 +1,39 @@
 //! A real S3 server on loopback, with a switch for what object stores do on bad days: `s3s-fs` on a thread
-//! of its own, whose objects are files; or the MinIO whose program `STRONGROOM_S3` names.
+//! of its own, whose objects are files, behind the rules that providers have; or a MinIO.
 
 mod minio;
 mod objects;
+mod rules;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use s3s::auth::SimpleAuth;
-use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::service::S3ServiceBuilder;
 use s3s_fs::FileSystem;
+use serde_json::Value;
 use storage::bucket::BucketSettings;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 
 use crate::ports::Port;
 use minio::Minio;
+pub use minio::program as minio_program;
 use objects::Objects;
+use rules::Ruled;
+pub use rules::{Ask, Fault, Rules};
 
-/// Names the program of a MinIO that is to be asked instead.
+/// Names the program of a MinIO that is to be asked instead, by all tests that need no rules.
 const OTHER: &str = "STRONGROOM_S3";
 
 const BUCKET: &str = "vault";
 const REGION: &str = "local";
 const ACCESS: &str = "strongroom-test";
+/// An account that has a policy, and the same secret.
+const RESTRICTED: &str = "strongroom-restricted";
 const SECRET: &str = "a-secret-that-nothing-may-print";
 
 /// What the server does with requests.
@@ -46,13 +55,15 @@ pub struct S3 {
     mood: watch::Sender<Mood>,
     end: Option<oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<()>>,
-    _other: Option<Minio>,
+    other: Option<Minio>,
+    rules: Arc<Mutex<Rules>>,
+    is_restricted: AtomicBool,
 }
 
 /// Who answers requests.
 #[derive(Clone)]
 enum Behind {
-    Files(S3Service),
+    Files(Ruled),
     /// `host:port`.
     Other(String),
 }
@@ -64,19 +75,34 @@ impl S3 {
     /// When it cannot.
     #[must_use]
     pub fn start(directory: &Path) -> Self {
+        Self::before(directory, std::env::var_os(OTHER).map(PathBuf::from))
+    }
+
+    /// The same, and never a MinIO: [`S3::rules`] count.
+    #[must_use]
+    pub fn with_rules(directory: &Path) -> Self {
+        Self::before(directory, None)
+    }
+
+    /// A MinIO, whose bucket has Object Lock.
+    ///
+    /// # Errors
+    /// In words that it is not installed.
+    pub fn minio(directory: &Path) -> Result<Self, String> {
+        Ok(Self::before(directory, Some(minio_program()?)))
+    }
+
+    fn before(directory: &Path, minio: Option<PathBuf>) -> Self {
         let root = directory.join("s3");
         std::fs::create_dir_all(root.join(BUCKET)).expect("a directory can be made");
         let credentials = directory.join("credentials");
-        std::fs::write(
-            &credentials,
-            format!("AWS_ACCESS_KEY_ID={ACCESS}\nAWS_SECRET_ACCESS_KEY={SECRET}\n"),
-        )
-        .expect("a file can be made");
-        let other = std::env::var_os(OTHER).map(|program| Minio::start(Path::new(&program), &root));
+        write_credentials(&credentials, ACCESS);
+        let other = minio.map(|program| Minio::start(&program, &root));
+        let rules = Arc::<Mutex<Rules>>::default();
         let (behind, objects) = match &other {
-            None => (Behind::files(root.clone()), Objects::Files(root.join(BUCKET))),
+            None => (Behind::files(root.clone(), rules.clone()), Objects::Files(root.join(BUCKET))),
             Some(minio) => {
-                let settings = settings(&format!("http://{}", minio.address()), "");
+                let settings = settings(&format!("http://{}", minio.address()), "", ACCESS);
                 (Behind::Other(minio.address()), Objects::Asked(Box::new(settings)))
             }
         };
@@ -90,7 +116,37 @@ impl S3 {
         };
         is_ready.recv().expect("the server listens");
         let (end, thread) = (Some(end), Some(thread));
-        Self { port, objects, credentials, mood, end, thread, _other: other }
+        let is_restricted = AtomicBool::new(false);
+        Self { port, objects, credentials, mood, end, thread, other, rules, is_restricted }
+    }
+
+    /// How requests are treated, and which came.
+    ///
+    /// # Panics
+    /// Where a MinIO answers.
+    pub fn rules(&self) -> MutexGuard<'_, Rules> {
+        assert!(self.other.is_none(), "MinIO has rules of its own");
+        rules::lock(&self.rules)
+    }
+
+    /// From now on settings and credentials are those of an account with this policy.
+    pub fn allow(&self, policy: &Value) {
+        let is_new = !self.is_restricted.swap(true, Ordering::Relaxed);
+        match &self.other {
+            Some(minio) => minio.allow(RESTRICTED, policy, is_new),
+            None => drop(self.rules().policies.insert(RESTRICTED.to_owned(), policy.clone())),
+        }
+        if is_new {
+            write_credentials(&self.credentials, RESTRICTED);
+        }
+    }
+
+    /// Runs MinIO's client as the owner of `store/vault`, and gives what it prints.
+    ///
+    /// # Panics
+    /// When it fails, or no MinIO answers.
+    pub fn minio_client(&self, arguments: &[&str]) -> String {
+        self.other.as_ref().expect("a MinIO").client(arguments)
     }
 
     /// The settings of a config section, without its header; `key` is `url` or `to`.
@@ -108,7 +164,8 @@ impl S3 {
     /// How a store is opened, with names below this prefix.
     #[must_use]
     pub fn settings(&self, prefix: &str) -> BucketSettings {
-        settings(&format!("http://{}", self.port.address()), prefix)
+        let key = if self.is_restricted.load(Ordering::Relaxed) { RESTRICTED } else { ACCESS };
+        settings(&format!("http://{}", self.port.address()), prefix, key)
     }
 
     /// URL of a prefix.
@@ -161,15 +218,20 @@ fn url(prefix: &str) -> String {
     format!("s3://{BUCKET}/{prefix}")
 }
 
-fn settings(endpoint: &str, prefix: &str) -> BucketSettings {
-    let options = [("AWS_ACCESS_KEY_ID", ACCESS), ("AWS_SECRET_ACCESS_KEY", SECRET)];
+fn write_credentials(file: &Path, key: &str) {
+    let text = format!("AWS_ACCESS_KEY_ID={key}\nAWS_SECRET_ACCESS_KEY={SECRET}\n");
+    std::fs::write(file, text).expect("a file can be made");
+}
+
+fn settings(endpoint: &str, prefix: &str, key: &str) -> BucketSettings {
+    let options = [("AWS_ACCESS_KEY_ID", key), ("AWS_SECRET_ACCESS_KEY", SECRET)];
     BucketSettings {
         url: url(prefix),
         endpoint: Some(endpoint.to_owned()),
         region: Some(REGION.to_owned()),
         allow_http: true,
-        ca_pem: None,
         options: options.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        ..BucketSettings::default()
     }
 }
 
@@ -183,17 +245,20 @@ impl Drop for S3 {
 }
 
 impl Behind {
-    fn files(root: PathBuf) -> Self {
-        let files = FileSystem::new(root).expect("the directory is there");
+    fn files(root: PathBuf, rules: Arc<Mutex<Rules>>) -> Self {
+        let files = FileSystem::new(&root).expect("the directory is there");
+        let mut accounts = SimpleAuth::from_single(ACCESS, SECRET);
+        accounts.register(RESTRICTED.to_owned(), SECRET.into());
         let mut builder = S3ServiceBuilder::new(files);
-        builder.set_auth(SimpleAuth::from_single(ACCESS, SECRET));
-        Self::Files(builder.build())
+        builder.set_auth(accounts);
+        Self::Files(Ruled { service: builder.build(), root, rules })
     }
 
     /// Until the connection ends: one that breaks is the other end's business.
     async fn answer(self, mut socket: TcpStream) {
         match self {
-            Self::Files(service) => {
+            Self::Files(ruled) => {
+                let service = hyper::service::service_fn(|request| ruled.clone().answer(request));
                 let http = Builder::new(TokioExecutor::new());
                 let _ = http.serve_connection(TokioIo::new(socket), service).await;
             }

@@ -33,7 +33,7 @@ fn servers() -> Result<(), String> {
 }
 
 /// What some tests need beyond a Linux machine, each there or in words why not.
-pub fn conditions() -> [Result<(), String>; 12] {
+pub fn conditions() -> [Result<(), String>; 13] {
     let here = tempfile::tempdir().expect("a directory can be made");
     [
         kube_prometheus().map(drop).ok_or_else(|| {
@@ -45,7 +45,7 @@ pub fn conditions() -> [Result<(), String>; 12] {
             .map(drop)
             .map_err(|why| format!("compatibility_*, upgrade_*: {why}")),
         Tmpfs::mount(&here.path().join("probe"), 1).map(drop).ok_or_else(|| {
-            "bad_input_no_space_*: mounting a tmpfs is not permitted to this user".to_owned()
+            "bad_input_no_space_*, bucket_or_snapshots_in_*: mounting a tmpfs is not permitted to this user".to_owned()
         }),
         Net::make(1).map(drop).ok_or_else(|| {
             "hosts_three_*: network namespaces are not permitted to this user".to_owned()
@@ -58,6 +58,7 @@ pub fn conditions() -> [Result<(), String>; 12] {
         }),
         restic().map_err(|why| format!("retention_keeps_what_real_restic_keeps: {why}")),
         shells().map_err(|why| format!("shells_complete_*, package_*: {why}")),
+        crate::s3::minio_program().map(drop).map_err(|why| format!("bucket_of_minio_*: {why}")),
         systemd_analyze().map_err(|why| format!("units_are_accepted_*: {why}")),
         crate::prometheus::available()
             .map_err(|why| format!("alerts_*, dashboards_promtool_*: {why}")),

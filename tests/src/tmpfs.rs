@@ -31,6 +31,15 @@ impl Tmpfs {
         &self.0
     }
 
+    /// Nothing can be written to it any more.
+    ///
+    /// # Panics
+    /// When that fails.
+    pub fn make_read_only(&self) {
+        let done = Command::new("mount").args(["-o", "remount,ro"]).arg(&self.0).status();
+        assert!(done.is_ok_and(|status| status.success()), "{} stays writable", self.0.display());
+    }
+
     /// Fills it up to the last byte with a file of this name.
     ///
     /// # Panics

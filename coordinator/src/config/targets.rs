@@ -49,10 +49,7 @@ impl BucketConfig {
                 BucketSettings::read_options(&text)
                     .map_err(|error| refused(format!("{}: {error}", path.display())))?
             }
-            None => {
-                let set = std::env::vars().filter(|(_, value)| !value.is_empty());
-                set.filter(|(name, _)| BucketSettings::is_option(name)).collect()
-            }
+            None => BucketSettings::options_among(&self.url, std::env::vars()),
         };
         Ok(BucketSettings {
             url: self.url.clone(),
@@ -61,6 +58,7 @@ impl BucketConfig {
             allow_http: self.allow_http,
             ca_pem: self.ca.as_deref().map(read).transpose()?,
             options,
+            ..BucketSettings::default()
         })
     }
 

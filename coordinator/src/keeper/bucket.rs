@@ -86,7 +86,7 @@ pub(super) enum Found {
 }
 
 /// Reads an object once, and once more before it is put aside: the way from the store may garble
-/// bytes, and this may be the only copy. It is bad only if it is so in its new place, too.
+/// bytes, and this may be the only copy. It is damaged whether or not it can be put aside.
 pub(super) fn look_at(
     store: &BucketBundleStore,
     find_mark: impl FnOnce() -> Result<(), ApiError>,
@@ -97,22 +97,37 @@ pub(super) fn look_at(
         telemetry::damage_on_read(*bundle, &super::chain(error));
         found = store.verify(bundle);
     }
-    let lost = match found {
+    let seen = match found {
         Ok(()) => return Ok(Found::Whole),
-        Err(BundleError::Damaged { .. }) => {
-            store.quarantine(bundle).map_err(store_error)?;
-            Found::Damaged
-        }
+        Err(BundleError::Damaged { found, .. }) => Some(found),
         Err(BundleError::NotFound { .. }) => {
             // Another store, or a directory without its share, has no object at all.
             find_mark()?;
-            Found::Nothing
+            None
         }
         Err(error) => return Err(store_error(error)),
     };
-    // Also one that somebody put aside and could not look at again.
-    let is_good = store.bring_back(bundle).map_err(store_error)?;
-    Ok(if is_good { Found::Whole } else { lost })
+    // One that somebody put aside though it is whole.
+    if store.bring_back(bundle).map_err(store_error)? {
+        return Ok(Found::Whole);
+    }
+    let Some(seen) = seen else { return Ok(Found::Nothing) };
+    match store.put_aside(bundle, &seen) {
+        Ok(found) if found == *bundle => Ok(Found::Whole),
+        Ok(found) if found == seen => Ok(Found::Damaged),
+        Ok(_) => Err(ApiError::new(
+            Code::Unavailable,
+            format!(
+                "{} gives other bytes of bundle {} at each read: look at the way to it",
+                store.bucket(),
+                bundle.short()
+            ),
+        )),
+        Err(error) => {
+            tracing::warn!(%bundle, %error, "a damaged object stays where it is");
+            Ok(Found::Damaged)
+        }
+    }
 }
 
 /// Whether a commit or a live upload has this object, in a state that is at least as new as when
@@ -424,10 +439,13 @@ mod tests {
         for (fates, expected) in [
             (vec![], Found::Whole),
             (vec![garbled], Found::Whole),
-            // Put aside, and found good there.
+            // Found good while it is copied aside,
             (vec![garbled, garbled], Found::Whole),
-            // Bad wherever it is read: it waits there for a better look.
-            (vec![garbled, garbled, good, good, garbled], Found::Damaged),
+            // or before it would be deleted for its garbled copy.
+            (vec![garbled, garbled, good, garbled], Found::Whole),
+            // Bad whenever it is read, and no copy is taken or read back: it waits for a better look.
+            (vec![garbled, garbled, good, garbled, Fate::Refused], Found::Damaged),
+            (vec![garbled, garbled, good, garbled, good, garbled, garbled], Found::Damaged),
         ] {
             let next = Arc::new(Mutex::new(vec![]));
             let (store, faultless) = store(&next);

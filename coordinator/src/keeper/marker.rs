@@ -6,10 +6,12 @@
 use proto::ApiError;
 use proto_types::{Code, FleetId};
 use serde::{Deserialize, Serialize};
-use storage::bucket::{Bucket, Put};
+use storage::bucket::Bucket;
 
 /// The object that says whose the bucket is.
 const MARKER: &str = "strongroom.json";
+/// No object has this name.
+const NOTHING: &str = "strongroom.none";
 const FORMAT: &str = "strongroom bucket";
 const MARKER_BYTES_MAX: usize = 4096;
 const VERSION: u32 = 2;
@@ -50,13 +52,13 @@ pub(super) fn mark(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
     if let Some(found) = read(bucket)? {
         return check(bucket, &found, fleet);
     }
+    // Else the first backup would be the first to miss the right to.
+    bucket.delete(NOTHING).map_err(|error| failed(&error))?;
     let marker = Marker { format: FORMAT.to_owned(), version: VERSION, fleet };
     let text = serde_json::to_vec_pretty(&marker).map_err(|error| failed(&error))?;
-    if bucket.put_new(MARKER, text).map_err(|error| failed(&error))? == Put::Created {
-        return Ok(());
-    }
-    // By somebody else, this very moment.
-    check(bucket, &read(bucket)?.unwrap_or_default(), fleet)
+    bucket.put_new(MARKER, text).map_err(|error| failed(&error))?;
+    // It may be somebody else's, of this very moment; and who may write need not be allowed to read.
+    read(bucket)?.map_or_else(|| find(bucket, fleet), |found| check(bucket, &found, fleet))
 }
 
 fn read(bucket: &Bucket) -> Result<Option<Vec<u8>>, ApiError> {

@@ -1,6 +1,6 @@
 //! What is due, what is stale, what is kept: pure rules, times handed in.
 
-use coordinator_core::SnapshotRow;
+use coordinator_core::{SnapshotRow, limits};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use proto::schedule::Schedule;
@@ -8,6 +8,8 @@ use proto_types::LogTime;
 
 /// What failed is tried again after this, long before the next one is due.
 const RETRY_MS: u64 = 5 * 60_000;
+/// One that failed late takes a tenth of the time at most: its bytes are paid for each time.
+const REST_PER_WORK: u64 = 9;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
@@ -29,10 +31,21 @@ pub(super) fn due(
         None => Some(slot),
         Some(last) if last.due < slot => Some(slot),
         Some(last) => {
-            let again = !last.is_good() && now.millis_since(last.ended) >= RETRY_MS;
+            let rest_ms = last.took_ms.saturating_mul(REST_PER_WORK).max(RETRY_MS);
+            let again = !last.is_good() && now.millis_since(last.ended) >= rest_ms;
             again.then_some(last.due)
         }
     }
+}
+
+/// What a snapshot with bundles of these lengths stays below: the largest state, and a sixteenth more for
+/// the audit log and for what is committed until it is taken.
+pub(super) fn bytes_max(bundles: impl Iterator<Item = u64>) -> u64 {
+    /// Its header and padding in the file, and its line among the sums.
+    const PER_BUNDLE: u64 = 2048;
+    let bundles = bundles.map(|bytes| bytes.saturating_add(PER_BUNDLE));
+    let bytes = bundles.fold(limits::RESTORE_BYTES_MAX, u64::saturating_add);
+    bytes.saturating_add(bytes / 16)
 }
 
 /// Whether there was no good snapshot for too long.
@@ -134,6 +147,11 @@ mod tests {
         assert_eq!(of(Some(row("2026-11-21T02:30:00Z", "2026-11-21T02:31:00Z", true))), None);
         assert_eq!(of(Some(row("2026-11-21T02:30:00Z", "2026-11-21T14:00:00Z", false))), today);
         assert_eq!(of(Some(row("2026-11-21T02:30:00Z", "2026-11-21T14:00:01Z", false))), None);
+        // One that failed after an hour rests for nine, or until the next is due.
+        let late = |due, ended| Some(SnapshotRow { took_ms: HOUR_MS, ..row(due, ended, false) });
+        assert_eq!(of(late("2026-11-21T02:30:00Z", "2026-11-21T05:05:01Z")), None);
+        assert_eq!(of(late("2026-11-21T02:30:00Z", "2026-11-21T05:05:00Z")), today);
+        assert_eq!(of(late("2026-11-20T02:30:00Z", "2026-11-21T14:00:00Z")), today);
         // A clock that went back saves nothing twice.
         assert_eq!(of(Some(row("2026-11-22T02:30:00Z", "2026-11-22T02:31:00Z", true))), None);
         // After a restore one is saved that is newer than those of the lost fleet, once.

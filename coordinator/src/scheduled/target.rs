@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use proto::ApiError;
 use proto::v1::snapshot_part::Part;
 use proto_types::{Code, LogTime};
-use storage::bucket::{Bucket, BucketError};
+use storage::bucket::{Bucket, BucketError, READ_ONLY_ADVICE};
 use storage::disk::reopen_from_disk;
 use tokio::sync::mpsc;
 
@@ -48,7 +48,11 @@ pub(super) fn io_error<'a>(
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Code::NoSpace,
             _ => Code::LocalIo,
         };
-        ApiError::new(code, format!("cannot {doing} {}: {error}", path.display()))
+        let mut text = format!("cannot {doing} {}: {error}", path.display());
+        if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
+            text = format!("{text}; {READ_ONLY_ADVICE}");
+        }
+        ApiError::new(code, text)
     }
 }
 
@@ -68,11 +72,21 @@ impl Target {
         }
     }
 
+    /// Refuses a snapshot of a length that this place cannot take. Asks nobody.
+    pub(super) fn require_fitting(&self, bytes_max: u64) -> Result<(), ApiError> {
+        let Self::Bucket(bucket) = self else { return Ok(()) };
+        bucket.require_fitting("a snapshot", bytes_max).map_err(|error| {
+            let text = format!("{error}; say include_bundles = false, or save to a directory");
+            ApiError::new(error.code(), text)
+        })
+    }
+
     /// Writes the parts of one snapshot, gives it its name, and reads it back. What is no good is
     /// removed. Blocking.
     pub(super) fn save(
         &self,
         due: LogTime,
+        bytes_max: u64,
         mut parts: mpsc::Receiver<Part>,
     ) -> Result<Saved, ApiError> {
         let (meta, meta_bytes) = read_meta(&mut parts)?;
@@ -80,7 +94,7 @@ impl Target {
         let begun = Begun { meta_bytes, parts };
         let (bytes, sha256) = match self {
             Self::Directory(directory) => save_to_directory(directory, &name, begun),
-            Self::Bucket(bucket) => save_to_bucket(bucket, &name, begun),
+            Self::Bucket(bucket) => save_to_bucket(bucket, &name, bytes_max, begun),
         }?;
         Ok(Saved { name, index: meta.index, term: meta.term, bytes, sha256 })
     }
@@ -238,7 +252,12 @@ fn remove_leftovers(directory: &Path) -> Result<(), ApiError> {
     Ok(())
 }
 
-fn save_to_bucket(bucket: &Bucket, name: &str, begun: Begun) -> Result<(u64, [u8; 32]), ApiError> {
+fn save_to_bucket(
+    bucket: &Bucket,
+    name: &str,
+    bytes_max: u64,
+    begun: Begun,
+) -> Result<(u64, [u8; 32]), ApiError> {
     if bucket.size(name).map_err(bucket_error)?.is_some() {
         return Err(ApiError::new(
             Code::AlreadyExists,
@@ -246,7 +265,7 @@ fn save_to_bucket(bucket: &Bucket, name: &str, begun: Begun) -> Result<(u64, [u8
         ));
     }
     // Nothing has the name before the last byte is there.
-    let (out, written) = write(bucket.writer(name).map_err(bucket_error)?, begun)?;
+    let (out, written) = write(bucket.writer(name, bytes_max).map_err(bucket_error)?, begun)?;
     let proof = written.checked().map_err(file_error)?;
     out.finish().map_err(bucket_error)?;
     let mut there = Hashing::new(bucket.reader(name));

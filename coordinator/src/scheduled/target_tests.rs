@@ -143,16 +143,16 @@ fn a_snapshot_is_named_and_read_back_from_a_directory_and_a_bucket() {
     let runtime = runtime();
     let bucket = Bucket::over(Arc::new(InMemory::new()), "s", runtime.handle().clone());
     for target in [Target::Directory(directory.path().to_owned()), Target::Bucket(bucket)] {
-        let saved = target.save(due(), parts(true)).unwrap();
+        let saved = target.save(due(), 0, parts(true)).unwrap();
         assert_eq!((&*saved.name, saved.index, saved.term), (NAME, 41, 7));
         assert_eq!(target.names().unwrap(), [NAME]);
         // What is there already is never written over.
-        let error = target.save(due(), parts(true)).unwrap_err();
+        let error = target.save(due(), 0, parts(true)).unwrap_err();
         assert!(error.message().contains(NAME), "{error}");
         assert_eq!(target.names().unwrap(), [NAME]);
         target.remove(NAME).unwrap();
         // A leader that was deposed before its seal leaves nothing.
-        let error = target.save(due(), parts(false)).unwrap_err();
+        let error = target.save(due(), 0, parts(false)).unwrap_err();
         assert_eq!(error.code(), Code::Unavailable);
         assert_eq!(target.names().unwrap(), Vec::<String>::new());
     }
@@ -163,7 +163,21 @@ fn a_snapshot_that_the_bucket_garbled_is_noticed_and_removed() {
     let runtime = runtime();
     let bucket = Bucket::over(Arc::new(Garbling::default()), "s", runtime.handle().clone());
     let target = Target::Bucket(bucket);
-    let error = target.save(due(), parts(true)).unwrap_err();
+    let error = target.save(due(), 0, parts(true)).unwrap_err();
     assert_eq!(error.code(), Code::Damaged, "{error}");
     assert_eq!(target.names().unwrap(), Vec::<String>::new());
+}
+
+#[test]
+fn a_snapshot_that_no_object_can_hold_is_refused_before_its_first_byte() {
+    let runtime = runtime();
+    let bucket = Bucket::over(Arc::new(InMemory::new()), "s", runtime.handle().clone());
+    let target = Target::Bucket(bucket);
+    target.require_fitting(plan::bytes_max([64 << 30; 16].into_iter())).unwrap();
+    let bytes_max = plan::bytes_max([64 << 30; 80].into_iter());
+    let error = target.require_fitting(bytes_max).unwrap_err();
+    assert!(error.message().contains("include_bundles = false"), "{error}");
+    assert_eq!(target.save(due(), bytes_max, parts(true)).unwrap_err().code(), error.code());
+    assert_eq!(target.names().unwrap(), Vec::<String>::new());
+    Target::Directory(PathBuf::new()).require_fitting(bytes_max).unwrap();
 }

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
@@ -14,12 +13,12 @@ use object_store::{BackoffConfig, Certificate, ClientOptions, ObjectStore, Retry
 use tokio::runtime::Handle;
 
 use super::directory::Directory;
-use super::{Bucket, Waits};
+use super::error::reason;
+use super::patience::Patience;
+use super::{Bucket, Limits, Waits, Way};
 
-/// A whole request, of which none moves more than a part.
-const REQUEST_DEADLINE: Duration = Duration::from_secs(60);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
-/// Tries after the first one, and for how long: whoever waits has a deadline, too.
+/// Tries after an error, and for how long: whoever waits has a deadline, too.
 const RETRIES_MAX: usize = 6;
 const RETRY_DEADLINE: Duration = Duration::from_secs(45);
 
@@ -41,6 +40,8 @@ pub struct BucketSettings {
     /// environment (`AWS_ACCESS_KEY_ID`, `GOOGLE_SERVICE_ACCOUNT`, `AZURE_STORAGE_ACCOUNT_KEY` …).
     /// Never printed.
     pub options: BTreeMap<String, String>,
+    /// The providers'; tests have smaller ones.
+    pub limits: Limits,
 }
 
 impl fmt::Debug for BucketSettings {
@@ -59,13 +60,13 @@ impl fmt::Debug for BucketSettings {
 #[error("{0}")]
 pub struct SettingsError(String);
 
-fn wrong(what: impl Into<String>) -> SettingsError {
+pub(super) fn wrong(what: impl Into<String>) -> SettingsError {
     SettingsError(what.into())
 }
 
 /// Which kind of store a URL names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Scheme {
+pub(super) enum Scheme {
     S3,
     Gcs,
     Azure,
@@ -73,7 +74,7 @@ enum Scheme {
 }
 
 /// A URL in its parts: the scheme, the bucket (empty for a directory), and the rest.
-fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
+pub(super) fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
     let form = || {
         wrong(format!(
             "url: {url:?} is none of s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
@@ -99,7 +100,7 @@ fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
 }
 
 impl BucketSettings {
-    /// What is wrong with the URL, without asking anybody.
+    /// What is wrong with URL, endpoint and options, without asking anybody.
     ///
     /// # Errors
     /// In words, with the remedy.
@@ -122,64 +123,13 @@ impl BucketSettings {
                 ));
             }
         }
-        Ok(())
-    }
-
-    /// Options from the text of a credentials file, as a shell or systemd reads it: lines `NAME=VALUE`,
-    /// empty ones, and comments after `#`.
-    ///
-    /// # Errors
-    /// Which line is none of them; its text is not repeated, it may be a secret. Also when no store knows any
-    /// of the names: the machine's own account would be asked for in their place.
-    pub fn read_options(text: &str) -> Result<BTreeMap<String, String>, SettingsError> {
-        let mut options = BTreeMap::new();
-        for (at, line) in text.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let parts = line.split_once('=').and_then(|(name, value)| {
-                let name = name.trim();
-                let name = name.strip_prefix("export ").unwrap_or(name).trim_start();
-                Some((name, read_value(value.trim())?))
-            });
-            let (name, value) = parts.ok_or_else(|| {
-                wrong(format!("credentials: line {} is not NAME=VALUE; write it so", at + 1))
-            })?;
-            options.insert(name.to_owned(), value.to_owned());
-        }
-        if options.is_empty() || options.keys().any(|name| is_known(name)) {
-            return Ok(options);
-        }
-        Err(wrong(
-            "credentials: no store knows any of its names; write them as AWS_ACCESS_KEY_ID, \
-             GOOGLE_SERVICE_ACCOUNT or AZURE_STORAGE_ACCOUNT_KEY",
-        ))
-    }
-
-    /// Files that options name and that are read only when the bucket is opened: Google's keys. The
-    /// other providers' token files are read anew by themselves.
-    pub fn key_files(&self) -> impl Iterator<Item = &std::path::Path> {
-        let google = self.options.iter().filter(|(name, _)| {
-            name.get(..7).is_some_and(|begin| begin.eq_ignore_ascii_case("google_"))
-        });
-        google.map(|(_, value)| std::path::Path::new(value)).filter(|path| path.is_absolute())
-    }
-
-    /// Whether a variable of the environment is one that stores read options from.
-    #[must_use]
-    pub fn is_option(name: &str) -> bool {
-        ["AWS_", "GOOGLE_", "AZURE_"].iter().any(|prefix| name.starts_with(prefix))
-    }
-
-    fn known<K: FromStr>(&self) -> impl Iterator<Item = (K, &String)> {
-        let keys = self.options.iter();
-        keys.filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, value)))
+        self.require_understood(scheme)
     }
 
     fn client(&self) -> Result<ClientOptions, SettingsError> {
         let mut client = ClientOptions::new()
-            .with_timeout(REQUEST_DEADLINE)
+            // Each request has a deadline of its own: `Patience`.
+            .with_timeout_disabled()
             .with_connect_timeout(CONNECT_DEADLINE)
             .with_allow_http(self.allow_http);
         if let Some(pem) = &self.ca_pem {
@@ -193,26 +143,15 @@ impl BucketSettings {
     }
 }
 
-/// Whether a store reads the option of this name.
-fn is_known(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    name.parse::<AmazonS3ConfigKey>().is_ok()
-        || name.parse::<GoogleConfigKey>().is_ok()
-        || name.parse::<AzureConfigKey>().is_ok()
-}
-
-/// A value in quotes or without them, up to its end or a comment. `None` where quotes have no end.
-fn read_value(text: &str) -> Option<&str> {
-    let is_end = |behind: &str| {
-        let comment = behind.trim_start();
-        comment.is_empty() || (comment.starts_with('#') && comment.len() < behind.len())
-    };
-    if let Some(quoted) = text.strip_prefix(['"', '\'']) {
-        let mut ends = quoted.match_indices(&text[..1]).map(|(at, _)| at);
-        return ends.find(|at| is_end(&quoted[at + 1..])).map(|at| &quoted[..at]);
+fn unusable(error: object_store::Error) -> SettingsError {
+    let reason = reason(&error);
+    if reason.contains("No CA certificates") {
+        return wrong(format!(
+            "ca: this system has no root certificates: install the package ca-certificates, or name \
+             the store's as `ca` ({reason})"
+        ));
     }
-    let mut ends = text.char_indices().map(|(at, _)| at);
-    Some(ends.find(|at| is_end(&text[*at..])).map_or(text, |at| &text[..at]))
+    wrong(format!("credentials: {reason}"))
 }
 
 fn retry() -> RetryConfig {
@@ -231,7 +170,8 @@ impl Bucket {
     pub fn open(settings: &BucketSettings, runtime: Handle) -> Result<Self, SettingsError> {
         settings.check()?;
         let (scheme, name, prefix) = parts(&settings.url)?;
-        let unusable = |error: object_store::Error| wrong(super::reason(&error));
+        let patience = Patience(settings.limits.silence);
+        let mut without_checksums: Option<Arc<dyn ObjectStore>> = None;
         let (store, prefix): (Arc<dyn ObjectStore>, &str) = match scheme {
             Scheme::S3 => {
                 let mut builder = AmazonS3Builder::new();
@@ -246,6 +186,12 @@ impl Bucket {
                 }
                 let builder = builder.with_bucket_name(name).with_allow_http(settings.allow_http);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
+                let mut builder = builder.with_http_connector(patience);
+                // A bucket with Object Lock takes no write without one.
+                if settings.wants_checksums()? {
+                    without_checksums = Some(Arc::new(builder.clone().build().map_err(unusable)?));
+                    builder = builder.with_checksum_algorithm(Checksum::SHA256);
+                }
                 (Arc::new(builder.build().map_err(unusable)?), prefix)
             }
             Scheme::Gcs => {
@@ -258,7 +204,7 @@ impl Bucket {
                 }
                 let builder = builder.with_bucket_name(name);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
-                (Arc::new(builder.build().map_err(unusable)?), prefix)
+                (Arc::new(builder.with_http_connector(patience).build().map_err(unusable)?), prefix)
             }
             Scheme::Azure => {
                 let mut builder = MicrosoftAzureBuilder::new();
@@ -271,12 +217,13 @@ impl Bucket {
                 let builder =
                     builder.with_container_name(name).with_allow_http(settings.allow_http);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
-                (Arc::new(builder.build().map_err(unusable)?), prefix)
+                (Arc::new(builder.with_http_connector(patience).build().map_err(unusable)?), prefix)
             }
             Scheme::File => (Arc::new(Directory::new(prefix.into())), ""),
         };
         let (prefix, waits) = (Path::from(prefix), Waits::On(runtime));
-        Ok(Self::new(store, prefix, waits, settings.url.clone().into()))
+        let bucket = Self::new(Way { store, without_checksums }, prefix, waits, &settings.url);
+        Ok(Self { scheme, limits: settings.limits, ..bucket })
     }
 }
 
@@ -305,42 +252,5 @@ mod tests {
         assert!(http.check().unwrap_err().to_string().contains("allow_http"));
         http.allow_http = true;
         http.check().unwrap();
-    }
-
-    #[test]
-    fn credentials_are_read_and_never_shown() {
-        let text =
-            "# of the backup user\nAWS_ACCESS_KEY_ID = me\n\nAWS_SECRET_ACCESS_KEY=\"s=3cret\"\n";
-        let options = BucketSettings::read_options(text).unwrap();
-        assert_eq!(options["AWS_SECRET_ACCESS_KEY"], "s=3cret");
-        let settings = BucketSettings { options, ..settings("s3://b") };
-        let shown = format!("{settings:?}");
-        assert!(shown.contains("AWS_ACCESS_KEY_ID") && !shown.contains("3cret"), "{shown}");
-        for line in [
-            "AWS_ACCESS_KEY_ID=me",
-            "AWS_ACCESS_KEY_ID='me'",
-            "AWS_ACCESS_KEY_ID=me # of the backup user",
-            "AWS_ACCESS_KEY_ID=\"me\"\t# it's not that of \"prod\"",
-            "export AWS_ACCESS_KEY_ID=me\r",
-        ] {
-            let options = BucketSettings::read_options(line).unwrap();
-            assert_eq!(
-                options,
-                BTreeMap::from([("AWS_ACCESS_KEY_ID".into(), "me".into())]),
-                "{line}"
-            );
-        }
-        let options = BucketSettings::read_options("AWS_SECRET_ACCESS_KEY=a#b'c\"").unwrap();
-        assert_eq!(options["AWS_SECRET_ACCESS_KEY"], "a#b'c\"", "as it stands");
-        for (text, said) in [
-            ("AWS_ACCESS_KEY_ID='hunter2", "line 1"),
-            ("AWS_ACCESS_KEY_ID='me'hunter2", "line 1"),
-            ("AWS_ACESS_KEY_ID=hunter2", "no store knows any of its names"),
-        ] {
-            let error = BucketSettings::read_options(text).unwrap_err().to_string();
-            assert!(error.contains(said) && !error.contains("hunter2"), "{error}");
-        }
-        let error = BucketSettings::read_options("ok=1\nhunter2").unwrap_err().to_string();
-        assert!(error.contains("line 2") && !error.contains("hunter2"), "{error}");
     }
 }

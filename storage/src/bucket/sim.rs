@@ -14,7 +14,7 @@ use object_store::{
     ObjectMeta, ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-use super::{Bucket, Waits};
+use super::{Bucket, Waits, Way};
 
 /// What happens to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,8 +49,8 @@ impl SimObjects {
     /// The way to it, for objects that fit into one request.
     #[must_use]
     pub fn bucket(&self) -> Bucket {
-        let shown = format!("{self}").into();
-        Bucket::new(Arc::new(self.clone()), Path::default(), Waits::Never, shown)
+        let way = Way { store: Arc::new(self.clone()), without_checksums: None };
+        Bucket::new(way, Path::default(), Waits::Never, &self.to_string())
     }
 
     /// A way to the same objects on which nothing goes wrong.

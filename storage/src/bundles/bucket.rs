@@ -49,7 +49,7 @@ struct Upload {
 #[derive(Debug)]
 enum Sink {
     Whole(Vec<u8>),
-    Parts(Option<ObjectWriter>),
+    Parts(Option<Box<ObjectWriter>>),
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -130,8 +130,10 @@ impl BucketBundleStore {
             return Ok(());
         }
         let other = name(id, generation);
-        self.bucket.copy(&other, &self.name(id)).map_err(failed(id))?;
-        self.verify(id)?;
+        let found = self.copy(id, &other, &self.name(id), id)?;
+        if found != *id {
+            return Err(BundleError::Damaged { id: *id, found });
+        }
         self.bucket.delete(&other).map_err(failed(id))
     }
 
@@ -155,8 +157,43 @@ impl BucketBundleStore {
             Err(error) if error.is_not_found() => return Ok(false),
             Err(error) => return Err(failed(id)(error)),
         }
-        self.bucket.copy(&aside, &self.name(id)).map_err(failed(id))?;
-        Ok(true)
+        Ok(self.copy(id, &aside, &self.name(id), id)? == *id)
+    }
+
+    /// Moves an object that was read with this digest into quarantine, and gives the digest that it was last
+    /// read with. Where that is another one it stays: the way from the store garbles bytes, and a copy of
+    /// those must not take the place of what may be whole.
+    ///
+    /// # Errors
+    /// As the store reports it. It is deleted only after its copy was read back.
+    pub fn put_aside(&self, id: &BundleId, seen: &BundleId) -> Result<BundleId, BundleError> {
+        let name = self.name(id);
+        let mut found = self.copy(id, &name, &self.quarantine_name(id), seen)?;
+        if found == *seen {
+            found = self.digest(id)?;
+        }
+        if found == *seen {
+            self.bucket.delete(&name).map_err(failed(id))?;
+        }
+        Ok(found)
+    }
+
+    fn copy(
+        &self,
+        id: &BundleId,
+        from: &str,
+        to: &str,
+        expected: &BundleId,
+    ) -> Result<BundleId, BundleError> {
+        self.bucket
+            .copy(from, to, expected.as_bytes())
+            .map(BundleId::from_bytes)
+            .map_err(failed(id))
+    }
+
+    fn digest(&self, id: &BundleId) -> Result<BundleId, BundleError> {
+        let (digest, _) = self.bucket.digest(&self.name(id)).map_err(failed(id))?;
+        Ok(BundleId::from_bytes(digest))
     }
 
     fn name(&self, id: &BundleId) -> String {
@@ -179,7 +216,8 @@ impl BucketBundleStore {
         let sink = if expected_bytes <= PART_BYTES as u64 {
             Sink::Whole(Vec::new())
         } else {
-            Sink::Parts(Some(self.bucket.writer(&self.name(id)).map_err(failed(id))?))
+            let writer = self.bucket.writer(&self.name(id), expected_bytes);
+            Sink::Parts(Some(Box::new(writer.map_err(failed(id))?)))
         };
         let upload = Upload { sink, bytes: 0, hash: Sha256::new(), is_over: false };
         let upload = Arc::new(Mutex::new(upload));
@@ -376,8 +414,7 @@ impl BundleStore for BucketBundleStore {
     }
 
     fn verify(&self, id: &BundleId) -> Result<(), BundleError> {
-        let (digest, _) = self.bucket.digest(&self.name(id)).map_err(failed(id))?;
-        let found = BundleId::from_bytes(digest);
+        let found = self.digest(id)?;
         if found == *id { Ok(()) } else { Err(BundleError::Damaged { id: *id, found }) }
     }
 
@@ -394,9 +431,12 @@ impl BundleStore for BucketBundleStore {
     }
 
     fn quarantine(&self, id: &BundleId) -> Result<(), BundleError> {
-        let name = self.name(id);
-        self.bucket.copy(&name, &self.quarantine_name(id)).map_err(failed(id))?;
-        self.bucket.delete(&name).map_err(failed(id))
+        let seen = self.digest(id)?;
+        match self.put_aside(id, &seen)? {
+            found if found == seen => Ok(()),
+            found if found == *id => Err(BundleError::Damaged { id: *id, found: seen }),
+            found => Err(BundleError::Damaged { id: *id, found }),
+        }
     }
 
     fn quarantined(&self) -> Result<Vec<HeldBundle>, BundleError> {

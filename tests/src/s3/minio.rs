@@ -1,44 +1,64 @@
-//! A MinIO, as a process of its own. Nothing of it is part of this project: who wants the tests to ask
-//! one, builds it and names it (docs/proof.md).
+//! A MinIO, as a process of its own, set up by its own client. Nothing of either is part of this project:
+//! `tests/peers/servers` installs them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::{ACCESS, REGION, SECRET};
+use serde_json::Value;
+
+use super::{ACCESS, BUCKET, REGION, SECRET};
+use crate::peers;
 use crate::ports::Port;
 
+const VERSION: &str = "2025.01.20.14.49.07";
 const START_MAX: Duration = Duration::from_secs(60);
+
+/// Where the program of the server is; its client `mc` lies beside it.
+///
+/// # Errors
+/// In words what to do where it is not.
+pub fn program() -> Result<PathBuf, String> {
+    peers::server("minio", VERSION)
+}
 
 /// The process; ends when it is dropped.
 pub(super) struct Minio {
     port: Port,
     process: Child,
+    client: PathBuf,
+    /// For the client's files.
+    directory: PathBuf,
 }
 
 impl Minio {
-    /// Starts it over a directory, whose directories are its buckets, and waits until it takes requests.
+    /// Starts it below a directory, with one bucket: that has Object Lock, and keeps every version for a day.
     pub(super) fn start(program: &Path, directory: &Path) -> Self {
-        let (port, console) = (Port::reserve(), Port::reserve());
-        let mut command = Command::new(program);
+        let port = Port::reserve();
+        let mut command = peers::tied(program);
         command
-            .args(["server", "--quiet", "--address", &port.address()])
-            .args(["--console-address", &console.address()])
-            .arg(directory)
+            .args(["server", "--quiet", "--address", &port.address(), "--certs-dir"])
+            .args([directory.join("certs"), directory.join("minio")])
+            .env("HOME", directory)
             .env("MINIO_ROOT_USER", ACCESS)
             .env("MINIO_ROOT_PASSWORD", SECRET)
             .env("MINIO_SITE_REGION", REGION)
             .env("MINIO_BROWSER", "off")
-            .stdin(Stdio::null())
+            .env("MINIO_UPDATE", "off")
+            .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        let process = command.spawn().expect("the MinIO that STRONGROOM_S3 names can be started");
-        let minio = Self { port, process };
+        let process = command.spawn().expect("MinIO can be started");
+        let client = program.with_file_name("mc");
+        let minio = Self { port, process, client, directory: directory.join("mc") };
         let begun = Instant::now();
         while !minio.is_ready() {
             assert!(begun.elapsed() < START_MAX, "MinIO does not answer");
             std::thread::sleep(Duration::from_millis(50));
         }
+        let bucket = format!("store/{BUCKET}");
+        minio.client(&["mb", "--with-lock", "--region", REGION, &bucket]);
+        minio.client(&["retention", "set", "--default", "compliance", "1d", &bucket]);
         minio
     }
 
@@ -47,10 +67,34 @@ impl Minio {
         self.port.address()
     }
 
+    /// Runs its client, to which the server is `store`, and gives what that prints.
+    pub(super) fn client(&self, arguments: &[&str]) -> String {
+        let done = Command::new(&self.client)
+            .args(["--json", "--config-dir"])
+            .arg(&self.directory)
+            .args(arguments)
+            .env("MC_HOST_store", format!("http://{ACCESS}:{SECRET}@{}", self.address()))
+            .output()
+            .expect("MinIO's client runs");
+        assert!(done.status.success(), "mc {arguments:?}: {done:?}");
+        String::from_utf8_lossy(&done.stdout).into_owned()
+    }
+
+    /// Makes an account, or gives it another policy.
+    pub(super) fn allow(&self, key: &str, policy: &Value, is_new: bool) {
+        let file = self.directory.join("policy.json");
+        std::fs::write(&file, policy.to_string()).expect("a file can be made");
+        self.client(&["admin", "policy", "create", "store", key, &file.to_string_lossy()]);
+        if is_new {
+            self.client(&["admin", "user", "add", "store", key, SECRET]);
+            self.client(&["admin", "policy", "attach", "store", key, "--user", key]);
+        }
+    }
+
     fn is_ready(&self) -> bool {
         use std::io::{Read, Write};
         let Ok(mut socket) = std::net::TcpStream::connect(self.address()) else { return false };
-        let request = b"GET /minio/health/ready HTTP/1.0\r\nHost: minio\r\n\r\n";
+        let request = b"GET /minio/health/cluster HTTP/1.0\r\nHost: minio\r\n\r\n";
         let mut answer = String::new();
         socket.write_all(request).is_ok()
             && socket.read_to_string(&mut answer).is_ok()

@@ -1,0 +1,180 @@
+//! Why something could not be done in a bucket: what the store said, and what mends it where that is known.
+
+use std::error::Error;
+use std::io;
+
+use proto_types::Code;
+
+use super::open::Scheme;
+
+/// Of an error of the store, which may quote a whole answer.
+const REASON_BYTES_MAX: usize = 400;
+
+/// What a service needs to hear that meets a directory which is read-only.
+pub const READ_ONLY_ADVICE: &str = "under systemd the service writes only where its unit allows it: \
+     name the directory as ReadWritePaths= in a drop-in (`systemctl edit strongroom-coordinator`)";
+
+/// Words by which stores refuse the credentials themselves, whatever is asked with them.
+const STRANGER: [&str; 5] = [
+    "InvalidAccessKeyId",
+    "SignatureDoesNotMatch",
+    "ExpiredToken",
+    "InvalidToken",
+    "AuthenticationFailed",
+];
+
+/// What was asked of the store. An account has the right to each, or has not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Read,
+    List,
+    Write,
+    Delete,
+}
+
+impl Action {
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::List => "list",
+            Self::Write => "write",
+            Self::Delete => "delete",
+        }
+    }
+
+    /// The right, as its provider spells it.
+    const fn right(self, scheme: Scheme) -> Option<&'static str> {
+        Some(match (scheme, self) {
+            (Scheme::S3, Self::Read) => "s3:GetObject",
+            (Scheme::S3, Self::List) => "s3:ListBucket",
+            (Scheme::S3, Self::Write) => "s3:PutObject",
+            (Scheme::S3, Self::Delete) => "s3:DeleteObject",
+            (Scheme::Gcs, Self::Read) => "storage.objects.get",
+            (Scheme::Gcs, Self::List) => "storage.objects.list",
+            (Scheme::Gcs, Self::Write) => {
+                "storage.objects.create and storage.multipartUploads.create"
+            }
+            (Scheme::Gcs, Self::Delete) => "storage.objects.delete",
+            (Scheme::Azure, _) => "the role Storage Blob Data Contributor",
+            (Scheme::File, _) => return None,
+        })
+    }
+}
+
+/// What went wrong.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Cause {
+    #[error("{}", reason(.0))]
+    Store(Box<object_store::Error>),
+    /// Found out here, not by the store.
+    #[error("{1}")]
+    Own(Code, String),
+}
+
+impl From<object_store::Error> for Cause {
+    fn from(error: object_store::Error) -> Self {
+        Self::Store(Box::new(error))
+    }
+}
+
+/// Why something could not be done with an object. Its text is all there is to tell: the remedy comes
+/// before the store's own words, which findings cut short.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {} {what}: {advice}{cause}", action.word())]
+pub struct BucketError {
+    action: Action,
+    what: String,
+    advice: String,
+    cause: Cause,
+}
+
+impl BucketError {
+    pub(super) fn new(action: Action, what: String, scheme: Scheme, cause: Cause) -> Self {
+        let advice = match &cause {
+            Cause::Store(error) => advice(error, action, scheme),
+            Cause::Own(..) => None,
+        };
+        let advice = advice.map(|advice| format!("{advice}. ")).unwrap_or_default();
+        Self { action, what, advice, cause }
+    }
+
+    /// Whether there is no such object.
+    #[must_use]
+    pub fn is_not_found(&self) -> bool {
+        self.code() == Code::BundleNotFound
+    }
+
+    /// The stable code.
+    #[must_use]
+    pub fn code(&self) -> Code {
+        match &self.cause {
+            Cause::Own(code, _) => *code,
+            Cause::Store(error) => match **error {
+                object_store::Error::NotFound { .. } if self.action == Action::Read => {
+                    Code::BundleNotFound
+                }
+                object_store::Error::AlreadyExists { .. }
+                | object_store::Error::Precondition { .. } => Code::AlreadyExists,
+                _ => Code::Unavailable,
+            },
+        }
+    }
+}
+
+fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(error.source(), |cause| (*cause).source())
+}
+
+/// What the store said, cut where it goes on for pages, and the causes that this leaves out.
+pub(super) fn reason(error: &object_store::Error) -> String {
+    let cut = |text: &str| {
+        let kept = &text[..text.floor_char_boundary(REASON_BYTES_MAX)];
+        let rest = if kept.len() < text.len() { "…" } else { "" };
+        format!("{}{rest}", kept.replace(['\n', '\r'], " "))
+    };
+    let mut said = error.to_string();
+    let mut text = cut(&said);
+    for cause in causes(error).map(ToString::to_string) {
+        if !said.contains(&cause) {
+            text = format!("{text}: {}", cut(&cause));
+            said.push_str(&cause);
+        }
+    }
+    text
+}
+
+/// The library has kinds for some refusals only: of lists and deletions it keeps the words alone.
+fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option<String> {
+    let mut kinds = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
+    if kinds.any(|cause| cause.kind() == io::ErrorKind::ReadOnlyFilesystem) {
+        return Some(format!("the file system is read-only; {READ_ONLY_ADVICE}"));
+    }
+    let text = error.to_string();
+    let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
+    if has(&STRANGER) {
+        return Some(
+            "the store does not take the credentials: they are wrong, or have ended".into(),
+        );
+    }
+    if has(&["RequestTimeTooSkewed"]) {
+        return Some("this machine's clock is too far from the store's: set it".into());
+    }
+    if has(&["403 Forbidden", "AccessDenied"]) {
+        return action.right(scheme).map(|right| format!("the account needs {right} there"));
+    }
+    if scheme == Scheme::S3 && action == Action::Write && has(&["Content-MD5"]) {
+        let advice = "Object Lock wants a checksum with every write: leave \
+                      AWS_REQUEST_CHECKSUM_CALCULATION out of the credentials";
+        return Some(advice.into());
+    }
+    knows_no_checksum(error).then(|| {
+        "the store knows no checksums: say AWS_REQUEST_CHECKSUM_CALCULATION=when_required".into()
+    })
+}
+
+/// Whether a store refuses a write for its header with the checksum, as some that speak S3 do.
+pub(super) fn knows_no_checksum(error: &object_store::Error) -> bool {
+    let text = error.to_string().to_ascii_lowercase();
+    let refusals = ["notimplemented", "not implemented", "unsupported", "not supported"];
+    text.contains("x-amz-checksum") && refusals.iter().any(|word| text.contains(word))
+}

@@ -1,0 +1,354 @@
+//! Credentials and other options, by the names that providers' tools take from the environment: how they are
+//! read, and which of them count. Where they name no account the machine's own is asked for, so that a name
+//! which is passed over may change who writes the backups.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use object_store::aws::AmazonS3ConfigKey;
+use object_store::azure::AzureConfigKey;
+use object_store::gcp::GoogleConfigKey;
+
+use super::open::{BucketSettings, Scheme, SettingsError, parts, wrong};
+
+/// As AWS's tools read it: `when_required` sends no checksums. The library does not know it.
+const CHECKSUMS: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
+/// By these AWS's tools choose an account from files that are not read here.
+const PROFILES: [&str; 4] =
+    ["AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"];
+/// Written by `aws configure export-credentials`; it asks for nothing.
+const REMARK: &str = "AWS_CREDENTIAL_EXPIRATION";
+
+impl BucketSettings {
+    /// Options from the text of a credentials file, as a shell or systemd reads it: lines `NAME=VALUE`,
+    /// empty ones, and comments after `#`.
+    ///
+    /// # Errors
+    /// Which line is none of them; its text is not repeated, it may be a secret. Also when no store knows any
+    /// of the names: the machine's own account would be asked for in their place.
+    pub fn read_options(text: &str) -> Result<BTreeMap<String, String>, SettingsError> {
+        let mut options = BTreeMap::new();
+        for (at, line) in text.lines().enumerate() {
+            let line = line.trim();
+            if line.is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let parts = line.split_once('=').and_then(|(name, value)| {
+                let name = name.trim();
+                let name = name.strip_prefix("export ").unwrap_or(name).trim_start();
+                Some((name, read_value(value.trim())?))
+            });
+            let (name, value) = parts.ok_or_else(|| {
+                wrong(format!("credentials: line {} is not NAME=VALUE; write it so", at + 1))
+            })?;
+            options.insert(name.to_owned(), value.to_owned());
+        }
+        if options.is_empty() || options.keys().any(|name| is_of_any_store(name)) {
+            return Ok(options);
+        }
+        Err(wrong(format!(
+            "credentials: no store knows any of its names ({}); write them as AWS_ACCESS_KEY_ID, \
+             GOOGLE_SERVICE_ACCOUNT or AZURE_STORAGE_ACCOUNT_KEY",
+            shown(options.keys())
+        )))
+    }
+
+    /// Files that options name and that are read only when the bucket is opened: Google's keys. The
+    /// other providers' token files are read anew by themselves.
+    pub fn key_files(&self) -> impl Iterator<Item = &std::path::Path> {
+        let google = self.options.iter().filter(|(name, _)| {
+            name.get(..7).is_some_and(|begin| begin.eq_ignore_ascii_case("google_"))
+        });
+        google.map(|(_, value)| std::path::Path::new(value)).filter(|path| path.is_absolute())
+    }
+
+    /// The options for the store of this URL among the variables of an environment, which has those of other
+    /// programs, too: they are named in the log and left out, unless they choose an account.
+    pub fn options_among(
+        url: &str,
+        variables: impl Iterator<Item = (String, String)>,
+    ) -> BTreeMap<String, String> {
+        let (scheme, prefix) = match parts(url) {
+            Ok((scheme @ Scheme::S3, ..)) => (scheme, "AWS_"),
+            Ok((scheme @ Scheme::Gcs, ..)) => (scheme, "GOOGLE_"),
+            Ok((scheme @ Scheme::Azure, ..)) => (scheme, "AZURE_"),
+            Ok((Scheme::File, ..)) | Err(_) => return BTreeMap::new(),
+        };
+        let (options, others): (BTreeMap<_, _>, BTreeMap<_, _>) = variables
+            .filter(|(name, value)| name.starts_with(prefix) && !value.is_empty())
+            .partition(|(name, _)| counts(scheme, name) || PROFILES.contains(&name.as_str()));
+        if !others.is_empty() {
+            passed_over(url, &shown(others.keys()));
+        }
+        options
+    }
+
+    /// The options that the library knows for this kind of store.
+    pub(super) fn known<K: FromStr>(&self) -> impl Iterator<Item = (K, &String)> {
+        self.options.iter().filter_map(|(name, value)| Some((key(name)?, value)))
+    }
+
+    /// Whether writes to S3 carry a checksum though no option names one.
+    pub(super) fn wants_checksums(&self) -> Result<bool, SettingsError> {
+        let is_named = self.known().any(|(key, _)| matches!(key, AmazonS3ConfigKey::Checksum));
+        let said = self.options.iter().find(|(name, _)| name.eq_ignore_ascii_case(CHECKSUMS));
+        match said.map(|(_, value)| value.to_ascii_lowercase()).as_deref() {
+            None | Some("when_supported") => Ok(!is_named),
+            Some("when_required") => Ok(false),
+            Some(_) => Err(wrong(format!(
+                "credentials: {CHECKSUMS} is neither when_supported nor when_required"
+            ))),
+        }
+    }
+
+    /// Refuses options that do not count where the rest names no account. Beside an account they are named in
+    /// the log; those of other stores are not, since one file may serve two. Asks nobody.
+    pub(super) fn require_understood(&self, scheme: Scheme) -> Result<(), SettingsError> {
+        let (has_account, example) = match scheme {
+            Scheme::S3 => (self.names_aws_account(), "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+            Scheme::Gcs => (self.names_google_account(), "GOOGLE_SERVICE_ACCOUNT"),
+            Scheme::Azure => (self.names_azure_account(), "AZURE_STORAGE_ACCOUNT_KEY"),
+            Scheme::File => return Ok(()),
+        };
+        let is_told = |name: &&String| {
+            if has_account {
+                !is_of_any_store(name)
+            } else {
+                !counts(scheme, name) || (scheme == Scheme::S3 && is_half_an_account(name))
+            }
+        };
+        let names = shown(self.options.keys().filter(is_told));
+        if names.is_empty() {
+            return Ok(());
+        }
+        if has_account {
+            passed_over(&self.url, &names);
+            return Ok(());
+        }
+        Err(wrong(format!(
+            "credentials: not understood for {}: {names}; the rest names no account, so that the \
+             machine's own would be used. Write {example}, or take out what is not understood if the \
+             machine's account is meant",
+            self.url
+        )))
+    }
+
+    fn names_aws_account(&self) -> bool {
+        use AmazonS3ConfigKey as Key;
+        let has = |wanted: &Key| self.known::<Key>().any(|(key, _)| key == *wanted);
+        let ways: [&[Key]; 5] = [
+            &[Key::AccessKeyId, Key::SecretAccessKey],
+            &[Key::WebIdentityTokenFile, Key::RoleArn],
+            &[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile],
+            &[Key::ContainerCredentialsRelativeUri],
+            &[Key::SkipSignature],
+        ];
+        ways.iter().any(|way| way.iter().all(has))
+    }
+
+    fn names_google_account(&self) -> bool {
+        use GoogleConfigKey as Key;
+        self.known().any(|(key, _)| {
+            matches!(
+                key,
+                Key::ServiceAccount
+                    | Key::ServiceAccountKey
+                    | Key::ApplicationCredentials
+                    | Key::BearerToken
+                    | Key::SkipSignature
+            )
+        })
+    }
+
+    fn names_azure_account(&self) -> bool {
+        use AzureConfigKey as Key;
+        self.known().any(|(key, _)| {
+            matches!(
+                key,
+                Key::AccessKey
+                    | Key::SasKey
+                    | Key::Token
+                    | Key::ClientSecret
+                    | Key::FederatedTokenFile
+                    | Key::FabricSessionToken
+                    | Key::UseAzureCli
+                    | Key::UseEmulator
+                    | Key::SkipSignature
+            )
+        })
+    }
+}
+
+fn key<K: FromStr>(name: &str) -> Option<K> {
+    name.to_ascii_lowercase().parse().ok()
+}
+
+/// Whether an option does something for this store. Those of the library's HTTP client do not: deadlines and
+/// trust are set here, and by the config.
+fn counts(scheme: Scheme, name: &str) -> bool {
+    match scheme {
+        Scheme::S3 => {
+            [CHECKSUMS, REMARK].iter().any(|own| name.eq_ignore_ascii_case(own))
+                || !matches!(key(name), None | Some(AmazonS3ConfigKey::Client(_)))
+        }
+        Scheme::Gcs => !matches!(key(name), None | Some(GoogleConfigKey::Client(_))),
+        Scheme::Azure => !matches!(key(name), None | Some(AzureConfigKey::Client(_))),
+        Scheme::File => false,
+    }
+}
+
+fn is_of_any_store(name: &str) -> bool {
+    [Scheme::S3, Scheme::Gcs, Scheme::Azure].into_iter().any(|scheme| counts(scheme, name))
+}
+
+/// Whether an option of S3 counts only together with another one.
+fn is_half_an_account(name: &str) -> bool {
+    use AmazonS3ConfigKey as Key;
+    matches!(
+        key(name),
+        Some(
+            Key::AccessKeyId
+                | Key::SecretAccessKey
+                | Key::Token
+                | Key::WebIdentityTokenFile
+                | Key::RoleArn
+                | Key::ContainerCredentialsFullUri
+                | Key::ContainerAuthorizationTokenFile
+        )
+    )
+}
+
+/// Names for people. What does not look like one is not repeated: a line of a key may have a `=`, too.
+fn shown<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    let shown = names.map(|name| {
+        let is_of = |letters: fn(&u8) -> bool| {
+            name.bytes().all(|byte| letters(&byte) || byte.is_ascii_digit() || byte == b'_')
+        };
+        let is_name =
+            name.contains('_') && (is_of(u8::is_ascii_uppercase) || is_of(u8::is_ascii_lowercase));
+        if is_name { name.as_str() } else { "a line that has no name" }
+    });
+    shown.collect::<Vec<_>>().join(", ")
+}
+
+fn passed_over(bucket: &str, names: &str) {
+    tracing::warn!(
+        event = "bucket_options_passed_over",
+        bucket,
+        names,
+        "options are not understood"
+    );
+}
+
+/// A value in quotes or without them, up to its end or a comment. `None` where quotes have no end.
+fn read_value(text: &str) -> Option<&str> {
+    let is_end = |behind: &str| {
+        let comment = behind.trim_start();
+        comment.is_empty() || (comment.starts_with('#') && comment.len() < behind.len())
+    };
+    if let Some(quoted) = text.strip_prefix(['"', '\'']) {
+        let mut ends = quoted.match_indices(&text[..1]).map(|(at, _)| at);
+        return ends.find(|at| is_end(&quoted[at + 1..])).map(|at| &quoted[..at]);
+    }
+    let mut ends = text.char_indices().map(|(at, _)| at);
+    Some(ends.find(|at| is_end(&text[*at..])).map_or(text, |at| &text[..at]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(url: &str) -> BucketSettings {
+        BucketSettings { url: url.to_owned(), ..BucketSettings::default() }
+    }
+
+    fn named(names: &str) -> impl Iterator<Item = (String, String)> {
+        names.split_whitespace().map(|name| (name.to_owned(), "hunter2".to_owned()))
+    }
+
+    /// No store is made, so that nobody can be asked for an account.
+    fn judged(url: &str, options: BTreeMap<String, String>) -> Result<(), String> {
+        let settings = BucketSettings { options, ..settings(url) };
+        settings.check().map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn options_that_would_end_at_the_machines_own_account_are_refused_by_name() {
+        for (url, names, told) in [
+            ("s3://b", "AWS_PROFILE AWS_REGION", ": AWS_PROFILE;"),
+            (
+                "s3://b",
+                "AWS_ACESS_KEY_ID AWS_SECRET_KEY AWS_REGION",
+                "AWS_ACESS_KEY_ID, AWS_SECRET",
+            ),
+            ("s3://b", "AWS_ROLE_ARN", ": AWS_ROLE_ARN;"),
+            ("s3://b", "AWS_PROXY_URL", ": AWS_PROXY_URL;"),
+            ("s3://b", "GOOGLE_SERVICE_ACCOUNT", "Write AWS_ACCESS_KEY_ID"),
+            ("s3://b", "AWS_REGION hunter2/Kx", ": a line that has no name;"),
+            ("gs://b", "GOOGLE_CREDENTIALS", ": GOOGLE_CREDENTIALS;"),
+            ("az://b", "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_KEY", ": AZURE_STORAGE_KEY;"),
+        ] {
+            let error = judged(url, named(names).collect()).unwrap_err();
+            assert!(error.contains(told) && !error.contains("hunter2"), "{names}: {error}");
+        }
+        for (url, names) in [
+            ("s3://b", ""),
+            ("s3://b", "AWS_REGION"),
+            (
+                "s3://b",
+                "AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY AWS_PROFILE GOOGLE_SERVICE_ACCOUNT",
+            ),
+            ("s3://b", "AWS_ROLE_ARN AWS_WEB_IDENTITY_TOKEN_FILE AWS_STS_REGIONAL_ENDPOINTS"),
+            ("az://b", "AZURE_STORAGE_ACCOUNT_NAME AZURE_CLIENT_ID"),
+            ("file:///b", "AWS_PROFILE"),
+        ] {
+            assert_eq!(judged(url, named(names).collect()), Ok(()), "{names}");
+        }
+    }
+
+    #[test]
+    fn options_of_the_environment_are_this_stores_and_those_that_choose_an_account() {
+        let others = "HOME AWS_PAGER AWS_EXECUTION_ENV GOOGLE_APPLICATION_CREDENTIALS AWS_REGION";
+        let options = BucketSettings::options_among("s3://b", named(others));
+        assert_eq!(options.keys().collect::<Vec<_>>(), ["AWS_REGION"]);
+        let options = BucketSettings::options_among("s3://b", named("AWS_PROFILE AWS_REGION"));
+        assert!(judged("s3://b", options).unwrap_err().contains("AWS_PROFILE"));
+    }
+
+    #[test]
+    fn credentials_are_read_and_never_shown() {
+        let text =
+            "# of the backup user\nAWS_ACCESS_KEY_ID = me\n\nAWS_SECRET_ACCESS_KEY=\"s=3cret\"\n";
+        let options = BucketSettings::read_options(text).unwrap();
+        assert_eq!(options["AWS_SECRET_ACCESS_KEY"], "s=3cret");
+        let settings = BucketSettings { options, ..settings("s3://b") };
+        let shown = format!("{settings:?}");
+        assert!(shown.contains("AWS_ACCESS_KEY_ID") && !shown.contains("3cret"), "{shown}");
+        for line in [
+            "AWS_ACCESS_KEY_ID=me",
+            "AWS_ACCESS_KEY_ID='me'",
+            "AWS_ACCESS_KEY_ID=me # of the backup user",
+            "AWS_ACCESS_KEY_ID=\"me\"\t# it's not that of \"prod\"",
+            "export AWS_ACCESS_KEY_ID=me\r",
+        ] {
+            let options = BucketSettings::read_options(line).unwrap();
+            assert_eq!(
+                options,
+                BTreeMap::from([("AWS_ACCESS_KEY_ID".into(), "me".into())]),
+                "{line}"
+            );
+        }
+        let options = BucketSettings::read_options("AWS_SECRET_ACCESS_KEY=a#b'c\"").unwrap();
+        assert_eq!(options["AWS_SECRET_ACCESS_KEY"], "a#b'c\"", "as it stands");
+        for (text, said) in [
+            ("AWS_ACCESS_KEY_ID='hunter2", "line 1"),
+            ("AWS_ACCESS_KEY_ID='me'hunter2", "line 1"),
+            ("AWS_ACESS_KEY_ID=hunter2", "no store knows any of its names (AWS_ACESS_KEY_ID)"),
+        ] {
+            let error = BucketSettings::read_options(text).unwrap_err().to_string();
+            assert!(error.contains(said) && !error.contains("hunter2"), "{error}");
+        }
+        let error = BucketSettings::read_options("ok=1\nhunter2").unwrap_err().to_string();
+        assert!(error.contains("line 2") && !error.contains("hunter2"), "{error}");
+    }
+}

@@ -1,0 +1,403 @@
+//! Buckets as providers have them: accounts with few rights, Object Lock, limits of copies and parts, requests
+//! that hang or collide, and hosts that lack something. MinIO judges what it can.
+
+use std::io::Write;
+use std::time::Duration;
+
+use proto::identity::Role;
+use proto::v1;
+use proto_types::{BundleId, Code, LogIndex};
+use serde_json::{Value, json};
+use storage::bucket::{Bucket, BucketSettings, Limits, PART_BYTES, Put};
+use storage::bundles::{BucketBundleStore, BundleError, BundleStore, conformance};
+use tests::binary::workspace;
+use tests::fleet::NODES;
+use tests::points::noise;
+use tests::raw::read_bundle;
+use tests::s3::{Ask, Fault};
+use tests::sealed::Content;
+use tests::skip::skip;
+use tests::tmpfs::Tmpfs;
+use tests::{Answer, Cli, Fleet, RawCluster, S3, Settings, until};
+use tokio::runtime::Runtime;
+
+use crate::bucket::{is_settled, moved, objects};
+use crate::restart::bundles_of;
+
+const TO_BUCKET: [&str; 4] = ["fleet", "bundles", "--to", "bucket"];
+const YEARLY: &str = "schedule = \"0 0 1 1 *\"";
+
+/// The policy that the manual advises, for this prefix and without a right.
+fn policy(prefix: &str, without: &str) -> Value {
+    let page = std::fs::read_to_string(workspace().join("docs/buckets.md")).expect("the page");
+    let block = page.split("```json").nth(1).and_then(|rest| rest.split("```").next());
+    let text = block.expect("a policy").replace("BUCKET", "vault").replace("PREFIX", prefix);
+    let mut policy: Value = serde_json::from_str(&text).expect("JSON");
+    policy["Statement"].as_array_mut().expect("statements").retain_mut(|statement| {
+        let actions = statement["Action"].as_array_mut().expect("actions");
+        actions.retain(|action| action != without);
+        !actions.is_empty()
+    });
+    policy
+}
+
+/// A server of the tests, and what it takes to ask it without a fleet.
+struct Store {
+    s3: S3,
+    runtime: Runtime,
+    _directory: tempfile::TempDir,
+}
+
+impl Store {
+    fn start() -> Self {
+        proto::tls::install_crypto_provider();
+        let directory = tempfile::tempdir().expect("a directory");
+        let runtime = Runtime::new().expect("a runtime");
+        Self { s3: S3::with_rules(directory.path()), runtime, _directory: directory }
+    }
+
+    fn bucket(&self, change: impl FnOnce(&mut BucketSettings)) -> Bucket {
+        let mut settings = self.s3.settings("fleet");
+        change(&mut settings);
+        Bucket::open(&settings, self.runtime.handle().clone()).expect("settings that make sense")
+    }
+
+    fn count(&self, ask: Ask) -> usize {
+        self.s3.rules().asked.iter().filter(|asked| **asked == ask).count()
+    }
+}
+
+fn bundles(bucket: Bucket) -> BucketBundleStore {
+    BucketBundleStore::new(bucket, LogIndex::new(3))
+}
+
+fn put(store: &BucketBundleStore, content: &[u8]) -> Result<BundleId, BundleError> {
+    let (id, bytes) = (BundleId::of(content), content.len() as u64);
+    store.begin(&id, bytes)?;
+    store.write(&id, 0, content)?;
+    store.finish(&id, bytes).map(|()| id)
+}
+
+/// A short object, by the way of long ones.
+fn put_in_parts(bucket: &Bucket, name: &str) -> Result<(), String> {
+    let mut writer = bucket.writer(name, 4).map_err(|error| error.to_string())?;
+    writer
+        .write_all(b"part")
+        .and_then(|()| writer.finish().map_err(std::io::Error::other))
+        .map_err(|error| error.to_string())
+}
+
+async fn fleet_with(sections: &str) -> Fleet {
+    let mut fleet = Fleet::prepare(Settings::default()).await;
+    for id in NODES {
+        fleet.node(id).edit_config("[limits]", &format!("{sections}[limits]"));
+    }
+    fleet.start_all();
+    fleet.ready().await;
+    fleet
+}
+
+/// Why bundles cannot go to the bucket. Asked once: the command line goes on asking for half a minute.
+async fn refusal_to_move(fleet: &Fleet) -> String {
+    let (admin, home) = (fleet.operator(Role::Admin), v1::BundleHome::Bucket.into());
+    let request = v1::SetBundleHomeRequest { write_id: Some(admin.write_id()), home };
+    let answer = admin.fleet(&fleet.address(1)).set_bundle_home(request).await.answer();
+    let refused = answer.expect_err("it is refused");
+    assert_eq!(refused.code(), Code::Unavailable, "{refused}");
+    refused.to_string()
+}
+
+/// A fleet hears which right it lacks, and does all its work with those of the manual.
+async fn works_with_the_manuals_rights(s3: &S3) {
+    s3.allow(&policy("fleet", ""));
+    let (bundles, snapshots) = (s3.config("url", "fleet/bundles"), s3.config("to", "fleet/saved"));
+    let fleet = fleet_with(&format!("[bucket]\n{bundles}[snapshots]\n{YEARLY}\n{snapshots}")).await;
+    let saved = until("a snapshot has ended", async || fleet.status(1).await.last_snapshot).await;
+    assert_eq!(saved.problem, "");
+    assert_eq!(s3.objects("fleet/saved"), [format!("fleet/saved/{}", saved.name)]);
+    for right in ["s3:ListBucket", "s3:PutObject", "s3:DeleteObject", "s3:GetObject"] {
+        s3.allow(&policy("fleet", right));
+        let refused = refusal_to_move(&fleet).await;
+        assert!(refused.contains(&format!("the account needs {right}")), "{refused}");
+    }
+    s3.allow(&policy("fleet", ""));
+    fleet.admin_cli().json(&TO_BUCKET).await;
+    moved(&fleet, "settled", |status| is_settled(status, "bucket")).await;
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    let point = harbour.backup(&fleet.address(1), &[Content::file("a", &noise(50_000, 1))]).await;
+    let viewer = fleet.operator(Role::Viewer);
+    for id in bundles_of(&point) {
+        let bytes = read_bundle(&viewer, &fleet.address(2), id).await.expect("readable");
+        assert_eq!(BundleId::of(&bytes), id);
+        assert!(s3.objects("fleet/bundles").iter().any(|name| name.contains(&id.to_string())));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn bucket_with_object_lock_works_with_the_manuals_rights_and_names_a_missing_one() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let s3 = S3::with_rules(directory.path());
+    s3.rules().wants_checksums = true;
+    works_with_the_manuals_rights(&s3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn bucket_of_minio_with_object_lock_works_with_the_manuals_rights_and_keeps_what_is_deleted()
+{
+    let directory = tempfile::tempdir().expect("a directory");
+    let s3 = match S3::minio(directory.path()) {
+        Ok(s3) => s3,
+        Err(why) => return skip("bucket_of_minio_*", &why),
+    };
+    works_with_the_manuals_rights(&s3).await;
+    let runtime = tokio::runtime::Handle::current();
+    let judged = tokio::task::spawn_blocking(move || {
+        let open =
+            |prefix: &str| Bucket::open(&s3.settings(prefix), runtime.clone()).expect("open");
+        let next = std::cell::Cell::new(0);
+        conformance::run(|| bundles(open(&format!("fleet/c{}", next.replace(next.get() + 1)))));
+        let refused = open("other").put_new("one", vec![1]).expect_err("not below its prefix");
+        assert!(refused.to_string().contains("s3:PutObject"), "{refused}");
+
+        // In parts, each with its checksum; and copied so.
+        let store = bundles(open("fleet/long"));
+        let id = put(&store, &noise(PART_BYTES + 99, 2)).expect("a long one");
+        store.quarantine(&id).expect("put aside");
+        assert_eq!(store.quarantined().expect("a list")[0].bytes, PART_BYTES as u64 + 99);
+
+        // What the fleet's account deletes, the bucket's owner gets back.
+        store.delete(&id).expect("deleted");
+        assert_eq!(s3.objects("fleet/long"), Vec::<String>::new());
+        let hex = id.to_string();
+        let name = format!("store/vault/fleet/long/{}/{}/{hex}-3", &hex[..2], &hex[2..4]);
+        s3.minio_client(&["undo", &name]);
+        store.verify(&id).expect("it is back");
+        let lock = s3.minio_client(&["retention", "info", &name]);
+        assert!(lock.contains("COMPLIANCE"), "{lock}");
+    });
+    judged.await.expect("MinIO agrees");
+}
+
+#[test]
+fn bucket_tells_a_free_name_from_a_forbidden_one_and_both_from_wrong_credentials() {
+    let store = Store::start();
+    store.s3.put("fleet/a/there", b"1");
+    let mut own_prefix = policy("fleet", "");
+    own_prefix["Statement"][0]["Condition"] = json!({"StringLike": {"s3:prefix": "fleet/*"}});
+    store.s3.allow(&own_prefix);
+    let bucket = store.bucket(|_| {});
+    for free in ["free", "a/free", "b/free"] {
+        assert_eq!(bucket.size(free).expect("a list tells"), None);
+        assert!(bucket.digest(free).expect_err("it is not there").is_not_found());
+    }
+    for (right, name) in [("s3:ListBucket", "a/free"), ("s3:GetObject", "a/there")] {
+        store.s3.allow(&policy("fleet", right));
+        for error in [bucket.size(name).expect_err(right), bucket.digest(name).expect_err(right)] {
+            assert!(!error.is_not_found() && error.to_string().contains(right), "{error}");
+        }
+    }
+    // That an upload cannot be given up either does not hide why it failed.
+    store.s3.allow(&policy("fleet", "s3:AbortMultipartUpload"));
+    store.s3.rules().parts_max = Some(0);
+    let error = put_in_parts(&bucket, "long").expect_err("no part is taken");
+    assert!(error.contains("Part number is out of range") && !error.contains("needs"), "{error}");
+    let stranger = store.bucket(|settings| {
+        settings.options.insert("AWS_SECRET_ACCESS_KEY".to_owned(), "another".to_owned());
+    });
+    let error = stranger.size("a/there").expect_err("a stranger").to_string();
+    assert!(error.contains("does not take the credentials") && !error.contains("needs"), "{error}");
+}
+
+#[test]
+fn bucket_gets_checksums_unless_it_knows_none_or_is_said_to() {
+    let store = Store::start();
+    store.s3.rules().wants_checksums = true;
+    let bucket = store.bucket(|_| {});
+    assert_eq!(bucket.put_new("one", vec![1]).expect("with a checksum"), Put::Created);
+    put_in_parts(&bucket, "two").expect("each part with one");
+    let without = store.bucket(|settings| {
+        let name = "AWS_REQUEST_CHECKSUM_CALCULATION".to_owned();
+        settings.options.insert(name, "WHEN_REQUIRED".to_owned());
+    });
+    let refused = without.put_new("three", vec![1]).expect_err("without one").to_string();
+    assert!(refused.contains("Object Lock wants a checksum"), "{refused}");
+
+    // Such a store worked before any were sent, and goes on without anybody's help.
+    store.s3.rules().wants_checksums = false;
+    store.s3.rules().knows_no_checksums = true;
+    put_in_parts(&store.bucket(|_| {}), "four").expect("in parts");
+    let before = store.count(Ask::Put);
+    for name in ["five", "six"] {
+        assert_eq!(bucket.put_new(name, vec![1]).expect("without one"), Put::Created);
+    }
+    assert_eq!(store.count(Ask::Put) - before, 3, "it is found out once");
+}
+
+#[test]
+fn bucket_takes_an_object_that_usual_parts_cannot_hold_and_puts_it_aside_without_copying() {
+    let store = Store::start();
+    store.s3.rules().parts_max = Some(1);
+    store.s3.rules().copy_bytes_max = Some(PART_BYTES as u64);
+    let limits = Limits { parts_max: 1, object_bytes_max: 9 << 20, ..Limits::default() };
+    let bucket = store.bucket(|settings| settings.limits = limits);
+    let refused = bucket.writer("endless", (9 << 20) + 1).expect_err("too long");
+    assert_eq!((refused.code(), store.s3.rules().asked.len()), (Code::ResourceExhausted, 0));
+    let mut writer = bucket.writer("longer-than-said", 1).expect("begun");
+    let refused = writer.put(&vec![0; PART_BYTES + 1]).expect_err("no part is left for it");
+    assert_eq!((refused.code(), store.count(Ask::Abort)), (Code::ResourceExhausted, 1));
+
+    let bundles = bundles(bucket);
+    let mut content = noise(PART_BYTES + 99, 1);
+    let id = put(&bundles, &content).expect("in one longer part");
+    let name = store.s3.objects("fleet").pop().expect("its object");
+    content[5] ^= 1;
+    store.s3.put(&name, &content);
+    bundles.quarantine(&id).expect("put aside");
+    let aside = format!("fleet/quarantine/{id}-3");
+    assert_eq!(store.s3.objects("fleet"), [aside.as_str()]);
+    assert!(store.s3.read(&aside) == content);
+    // No store is trusted to have made a copy when it answers: Azure may not have.
+    assert_eq!(store.count(Ask::Copy), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn invariant_b3_damaged_object_that_cannot_be_put_aside_is_reported_and_stays() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let s3 = S3::with_rules(directory.path());
+    let fleet = fleet_with(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
+    fleet.admin_cli().json(&TO_BUCKET).await;
+    moved(&fleet, "settled", |status| is_settled(status, "bucket")).await;
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    harbour.backup(&fleet.address(1), &[Content::file("a", &noise(50_000, 1))]).await;
+    s3.rules().no_room_for = Some("quarantine");
+    let name = objects(&s3).into_iter().max_by_key(|name| s3.read(name).len()).expect("some");
+    let mut content = s3.read(&name);
+    content[5000] ^= 1;
+    s3.put(&name, &content);
+    fleet.admin_cli().run(&["node", "scrub", "--node", "2"]).await;
+    until("a finding says so", async || {
+        fleet.status(1).await.findings.into_iter().find(|found| found.kind == "bundles-absent")
+    })
+    .await;
+    assert!(s3.read(&name) == content);
+}
+
+#[test]
+fn bucket_request_that_hangs_is_sent_again() {
+    const SILENCE: Duration = Duration::from_millis(500);
+    let store = Store::start();
+    let bucket = store.bucket(|settings| settings.limits.silence = SILENCE);
+    store.s3.rules().once = vec![
+        (Ask::Put, Fault::Silent),
+        (Ask::Look, Fault::Silent),
+        (Ask::Read, Fault::Stalled),
+        (Ask::Delete, Fault::Unanswered),
+        (Ask::List, Fault::Stalled),
+        (Ask::Begin, Fault::Silent),
+        (Ask::Part, Fault::Silent),
+        // Longer than any other request may take.
+        (Ask::Join, Fault::Slow(SILENCE * 4)),
+    ];
+    let bundles = bundles(bucket.clone());
+    let id = put(&bundles, b"sealed").expect("in spite of it");
+    assert_eq!(bundles.list().expect("a list")[0].id, id);
+    put_in_parts(&bucket, "long").expect("in spite of it");
+    assert_eq!(store.s3.read("fleet/long"), b"part");
+    assert_eq!(store.s3.rules().once, []);
+    assert_eq!(store.count(Ask::Join), 1, "joining is waited for");
+
+    store.s3.rules().once = vec![(Ask::Look, Fault::Silent); 3];
+    let error = bucket.size("long").expect_err("it ends").to_string();
+    assert!(error.contains("silent each of 3 times"), "{error}");
+}
+
+#[test]
+fn bucket_upload_whose_end_was_not_answered_is_there() {
+    let store = Store::start();
+    let bucket = store.bucket(|settings| settings.limits.silence = Duration::from_millis(200));
+    store.s3.rules().once = vec![(Ask::Join, Fault::Unanswered)];
+    put_in_parts(&bucket, "long").expect("it has become the object");
+    assert_eq!((store.s3.read("fleet/long"), store.count(Ask::Join)), (b"part".to_vec(), 2));
+}
+
+#[test]
+fn bucket_put_that_meets_another_is_tried_again() {
+    let store = Store::start();
+    let bucket = store.bucket(|_| {});
+    store.s3.rules().once = vec![(Ask::Put, Fault::Conflict)];
+    assert_eq!(bucket.put_new("one", vec![1]).expect("again"), Put::Created);
+    store.s3.rules().once = vec![(Ask::Put, Fault::Conflict)];
+    assert_eq!(bucket.put_new("one", vec![2]).expect("the other won"), Put::Existed);
+    assert_eq!(store.s3.read("fleet/one"), [1]);
+    store.s3.rules().once = vec![(Ask::Put, Fault::Conflict); 5];
+    assert_eq!(bucket.put_new("two", vec![1]).expect_err("for ever").code(), Code::Unavailable);
+}
+
+#[tokio::test]
+async fn bucket_on_a_system_without_root_certificates_names_the_package_that_the_image_has() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let s3 = S3::with_rules(directory.path());
+    let fleet = Fleet::prepare(Settings::default()).await;
+    fleet.node(1).edit_config("[limits]", &format!("[bucket]\n{}[limits]", s3.config("url", "b")));
+    let (none, empty) = (fleet.scratch("no-roots"), directory.path().join("none.pem"));
+    std::fs::write(&empty, "").expect("written");
+    let mut command = fleet.node(1).command();
+    command.env("SSL_CERT_DIR", none).env("SSL_CERT_FILE", empty);
+    let ended = Cli::finish(command).await;
+    let said = format!("{}{}", ended.stdout, ended.stderr);
+    assert!(ended.exit == 2 && said.contains("install the package ca-certificates"), "{ended:?}");
+    let image = std::fs::read_to_string(workspace().join("deploy/Containerfile")).expect("there");
+    assert!(
+        image.lines().any(|line| line.contains(" install ") && line.contains("ca-certificates"))
+    );
+}
+
+/// As `ProtectSystem=strict` shows it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn bucket_or_snapshots_in_a_read_only_directory_name_the_line_for_the_unit() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let Some(share) = Tmpfs::mount(&directory.path().join("share"), 1) else {
+        return skip("bucket_or_snapshots_in_a_read_only_*", "mounting a tmpfs is not permitted");
+    };
+    share.make_read_only();
+    let url = format!("\"file://{}\"", share.path().display());
+    let fleet =
+        fleet_with(&format!("[bucket]\nurl = {url}\n[snapshots]\n{YEARLY}\nto = {url}\n")).await;
+    let refused = refusal_to_move(&fleet).await;
+    assert!(refused.contains("ReadWritePaths="), "{refused}");
+    let saved = until("a snapshot has ended", async || fleet.status(1).await.last_snapshot).await;
+    assert!(saved.problem.contains("ReadWritePaths="), "{}", saved.problem);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn bucket_that_refuses_is_waited_for_with_pauses_and_few_lines() {
+    const WAITS: &str = "the agent waits, and goes on by itself";
+    let directory = tempfile::tempdir().expect("a directory");
+    let s3 = S3::with_rules(directory.path());
+    let fleet = fleet_with(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;
+    fleet.admin_cli().json(&TO_BUCKET).await;
+    moved(&fleet, "settled", |status| is_settled(status, "bucket")).await;
+    let source = fleet.scratch("source");
+    let agent = tests::Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    std::fs::write(source.join("a"), b"first").expect("written");
+    agent.backup().await;
+    s3.rules().no_room_for = Some("bundles/");
+    s3.rules().asked.clear();
+    std::fs::write(source.join("a"), noise(300_000, 1)).expect("written");
+    let config = agent.config().display().to_string();
+    let now = Cli::finish(agent.cli.command_for_people(&["backup", "now", "--config", &config]));
+    let outage = async {
+        let lines = || agent.log().text().lines().count();
+        until("the agent says so", async || agent.log().text().contains(WAITS).then_some(())).await;
+        let (told, asked) = (lines(), s3.rules().asked.len());
+        // Time itself is what is measured: without pauses there were some hundred tries in it.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let puts = s3.rules().asked[asked..].iter().filter(|ask| **ask == Ask::Put).count();
+        assert!(puts < 40 && lines() < told + 8, "{puts} puts: {}", agent.log().tail());
+        s3.rules().no_room_for = None;
+    };
+    let (done, ()) = tokio::join!(now, outage);
+    let said = done.success().stderr;
+    assert!(said.contains(WAITS) && said.contains("quota"), "{said}");
+    assert_eq!(said.matches("<Error>").count(), 1, "the store's words are told once: {said}");
+}

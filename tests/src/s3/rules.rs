@@ -1,0 +1,218 @@
+//! What providers do and `s3s-fs` does not: accounts with rights, Object Lock, limits, and requests that go
+//! wrong once. Status codes and error codes are those of S3's reference.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, Request, Response, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Incoming;
+use s3s::service::S3Service;
+use s3s::{Body, HttpError};
+use serde_json::Value;
+
+/// What a request asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ask {
+    /// `HeadObject`.
+    Look,
+    /// `GetObject`.
+    Read,
+    /// `ListObjectsV2`.
+    List,
+    /// `PutObject`.
+    Put,
+    /// `CopyObject`.
+    Copy,
+    /// `CreateMultipartUpload`.
+    Begin,
+    /// `UploadPart`.
+    Part,
+    /// `CompleteMultipartUpload`.
+    Join,
+    /// `AbortMultipartUpload`.
+    Abort,
+    /// `DeleteObject` and `DeleteObjects`.
+    Delete,
+}
+
+/// What goes wrong with one request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fault {
+    /// Nothing is done and nothing is said.
+    Silent,
+    /// It is done, and nothing is said.
+    Unanswered,
+    /// The head of the answer comes, and no more.
+    Stalled,
+    /// It is done after so long.
+    Slow(Duration),
+    /// 409: another request was at this name. Nothing is done.
+    Conflict,
+}
+
+/// How the server treats requests from now on, and what it was asked.
+#[derive(Debug, Default)]
+pub struct Rules {
+    /// Object Lock with a default retention: no write without a checksum.
+    pub wants_checksums: bool,
+    /// A store that speaks S3 and refuses the headers of checksums.
+    pub knows_no_checksums: bool,
+    /// Longer objects are not copied within the store.
+    pub copy_bytes_max: Option<u64>,
+    /// The highest number of a part.
+    pub parts_max: Option<u64>,
+    /// Nothing is written whose name has this in it, as where a quota is reached.
+    pub no_room_for: Option<&'static str>,
+    /// Each meets the next request of its kind.
+    pub once: Vec<(Ask, Fault)>,
+    /// All requests so far.
+    pub asked: Vec<Ask>,
+    /// The policies of accounts, by access key; who has none may do everything.
+    pub(super) policies: BTreeMap<String, Value>,
+}
+
+type Refusal = (StatusCode, &'static str, &'static str);
+
+const DENIED: Refusal = (StatusCode::FORBIDDEN, "AccessDenied", "Access Denied");
+
+/// `s3s-fs` behind the rules.
+#[derive(Clone)]
+pub(super) struct Ruled {
+    pub(super) service: S3Service,
+    pub(super) root: PathBuf,
+    pub(super) rules: Arc<Mutex<Rules>>,
+}
+
+pub(super) fn lock(rules: &Mutex<Rules>) -> MutexGuard<'_, Rules> {
+    rules.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn header<'a>(request: &'a Request<Incoming>, name: &str) -> Option<&'a str> {
+    request.headers().get(name)?.to_str().ok()
+}
+
+fn parameter<'a>(request: &'a Request<Incoming>, name: &str) -> Option<&'a str> {
+    let pairs = request.uri().query()?.split('&');
+    pairs.map(|pair| pair.split_once('=').unwrap_or((pair, ""))).find(|p| p.0 == name).map(|p| p.1)
+}
+
+impl Ask {
+    fn of(request: &Request<Incoming>) -> Self {
+        let has = |name| parameter(request, name).is_some();
+        match *request.method() {
+            Method::HEAD => Self::Look,
+            Method::GET if has("list-type") => Self::List,
+            Method::GET => Self::Read,
+            Method::PUT if header(request, "x-amz-copy-source").is_some() => Self::Copy,
+            Method::PUT if has("uploadId") => Self::Part,
+            Method::PUT => Self::Put,
+            Method::POST if has("uploads") => Self::Begin,
+            Method::POST if has("uploadId") => Self::Join,
+            _ if has("uploadId") => Self::Abort,
+            _ => Self::Delete,
+        }
+    }
+
+    const fn right(self) -> &'static str {
+        match self {
+            Self::Look | Self::Read => "s3:GetObject",
+            Self::List => "s3:ListBucket",
+            Self::Put | Self::Copy | Self::Begin | Self::Part | Self::Join => "s3:PutObject",
+            Self::Abort => "s3:AbortMultipartUpload",
+            Self::Delete => "s3:DeleteObject",
+        }
+    }
+}
+
+/// The statement of a policy that gives a right; resources are not looked at.
+fn statement(policy: &Value, ask: Ask) -> Option<&Value> {
+    let gives = |actions: &Vec<Value>| actions.iter().any(|action| action == ask.right());
+    policy["Statement"].as_array()?.iter().find(|one| one["Action"].as_array().is_some_and(gives))
+}
+
+impl Ruled {
+    fn length(&self, path: &str) -> Option<u64> {
+        let found = std::fs::metadata(self.root.join(path.trim_start_matches('/'))).ok()?;
+        found.is_file().then_some(found.len())
+    }
+
+    fn refusal(&self, rules: &Rules, ask: Ask, request: &Request<Incoming>) -> Option<Refusal> {
+        let path = request.uri().path();
+        let signed = header(request, "authorization").unwrap_or_default();
+        let policy = rules.policies.iter().find(|(key, _)| signed.contains(&format!("={key}/")));
+        if let Some((_, policy)) = policy {
+            // That a name is free is told only to who may list all.
+            let lists_all = statement(policy, Ask::List).is_some_and(|s| s["Condition"].is_null());
+            let is_free = matches!(ask, Ask::Look | Ask::Read) && self.length(path).is_none();
+            if statement(policy, ask).is_none() || (is_free && !lists_all) {
+                return Some(DENIED);
+            }
+        }
+        let names = || request.headers().keys().map(http::HeaderName::as_str);
+        let has_checksum = names().any(|name| name.starts_with("x-amz-checksum-"));
+        let is_write = ask.right() == "s3:PutObject";
+        let is_proved = has_checksum || header(request, "content-md5").is_some();
+        let part = parameter(request, "partNumber").and_then(|number| number.parse::<u64>().ok());
+        let copied = header(request, "x-amz-copy-source").and_then(|source| self.length(source));
+        let exceeds =
+            |have: Option<u64>, max: Option<u64>| have.zip(max).is_some_and(|(a, b)| a > b);
+        let bad = |code, text| Some((StatusCode::BAD_REQUEST, code, text));
+        if rules.wants_checksums && matches!(ask, Ask::Put | Ask::Part) && !is_proved {
+            bad("InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required")
+        } else if rules.knows_no_checksums && is_write && has_checksum {
+            bad("InvalidArgument", "Unsupported header 'x-amz-checksum-sha256' received")
+        } else if exceeds(part, rules.parts_max) {
+            bad("InvalidArgument", "Part number is out of range")
+        } else if exceeds(copied, rules.copy_bytes_max) {
+            bad("InvalidRequest", "The copy source is larger than the maximum allowable size")
+        } else if is_write && rules.no_room_for.is_some_and(|name| path.contains(name)) {
+            bad("QuotaExceeded", "The quota of the bucket is reached")
+        } else {
+            None
+        }
+    }
+
+    pub(super) async fn answer(
+        self,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, HttpError> {
+        let ask = Ask::of(&request);
+        let (mut refusal, fault) = {
+            let mut rules = lock(&self.rules);
+            rules.asked.push(ask);
+            let at = rules.once.iter().position(|(of, _)| *of == ask);
+            (self.refusal(&rules, ask, &request), at.map(|at| rules.once.remove(at).1))
+        };
+        match fault {
+            Some(Fault::Silent) => std::future::pending().await,
+            Some(Fault::Slow(time)) => tokio::time::sleep(time).await,
+            Some(Fault::Conflict) => {
+                refusal = Some((StatusCode::CONFLICT, "ConditionalRequestConflict", "Try again"));
+            }
+            _ => {}
+        }
+        if let Some((status, code, text)) = refusal {
+            // Else the connection breaks under who still sends.
+            let _ = request.into_body().collect().await;
+            let text = format!("<Error><Code>{code}</Code><Message>{text}</Message></Error>");
+            let mut answer = Response::new(Body::from(text));
+            *answer.status_mut() = status;
+            return Ok(answer);
+        }
+        let answer = self.service.call(request.map(Body::from)).await?;
+        match fault {
+            Some(Fault::Unanswered) => std::future::pending().await,
+            Some(Fault::Stalled) => {
+                let nothing = futures::stream::pending::<Result<Frame<Bytes>, Infallible>>();
+                Ok(answer.map(|_| Body::http_body(StreamBody::new(nothing))))
+            }
+            _ => Ok(answer),
+        }
+    }
+}
