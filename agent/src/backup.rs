@@ -23,12 +23,13 @@ mod renew;
 mod report;
 mod run;
 pub(crate) mod seal;
+mod second_opinion;
 mod tables;
 
 use proto::ApiError;
 use proto::env::BlockingPanicked;
 use proto::v1;
-use proto_types::{Code, KeyFingerprint};
+use proto_types::{Code, KeyFingerprint, Sequence};
 
 use bundle::{ManifestError, OpenError, SealError};
 
@@ -74,14 +75,18 @@ pub enum BackupError {
     /// Bytes of the point before could not be read.
     #[error(transparent)]
     Store(Box<StoreError>),
-    /// Key files of unreasonable size.
+    /// One coordinator's word stands against another's.
     #[error(
-        "the files that match `keys` hold more than {limit} bytes: narrow the patterns to what \
-         is secret"
+        "the coordinator at {by} acknowledged point {sequence}, and the one at {against} says that it is not \
+         there: one of them lies or is broken, and the point does not count"
     )]
-    SecretsTooLarge {
-        /// The limit in bytes.
-        limit: u64,
+    Denied {
+        /// The point.
+        sequence: Sequence,
+        /// Where it was acknowledged.
+        by: String,
+        /// Where it is not.
+        against: String,
     },
     /// The certificate is another cluster's.
     #[error(
@@ -160,10 +165,9 @@ impl BackupError {
             Self::Manifest(_) => Code::Damaged,
             Self::Api(error) => error.code(),
             Self::Store(error) => error.code(),
-            Self::SecretsTooLarge { .. } => Code::TooLarge,
             Self::OtherCluster { .. } => Code::InvalidConfig,
             Self::OtherSigningKey { .. } | Self::OtherRecoveryKey { .. } => Code::WrongKey,
-            Self::Interrupted => Code::Unavailable,
+            Self::Interrupted | Self::Denied { .. } => Code::Unavailable,
             Self::KekChanged | Self::Held(_) => Code::Busy,
             Self::Answer(_) | Self::Panicked(_) | Self::Lost => Code::Internal,
         }

@@ -17,6 +17,11 @@ proto_types::finding_kinds! {
     HEAD_ROLLED_BACK = "head-rolled-back", Critical, ByPerson,
         "if the coordinators were not put back to an older state on purpose, compare what each of them answers (an \
          operator.toml can name one alone); `strongroom finding clear` when it is explained";
+    /// One coordinator acknowledged a point to an agent, and another one said that it is not there. One of the two lies
+    /// or is broken. Unless a third one had it, the agent made the backup anew at the one that lacked it.
+    POINT_DISPUTED = "point-disputed", Critical, ByPerson,
+        "compare `strongroom backup list` of each coordinator (an operator.toml can name one alone), and see \
+         docs/operations/authority.md for one that is in the wrong hands; then `strongroom finding clear`";
     /// An agent cannot open the points before with the keys that it has, and began anew with a full backup.
     /// Older points open with a copy of the old KEK, or with the recovery key.
     KEY_LINEAGE_BEGUN = "key-lineage-begun", Critical, ByPerson,

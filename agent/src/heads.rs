@@ -120,12 +120,20 @@ pub struct KnownCluster {
     /// The key that signs its bundles, pinned at registration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signing_key: Option<SigningPublicKey>,
-    /// Keys pinned before it: lost since, but what they signed is the cluster's.
+    /// Keys pinned before it. What they signed opens, and proves nothing: who has found one can sign with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_signing_keys: Vec<SigningPublicKey>,
     /// The newest point seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head: Option<SeenHead>,
+}
+
+impl KnownCluster {
+    /// Whether an operator put another key in the place of this one.
+    #[must_use]
+    pub fn has_replaced(&self, signer: &SigningPublicKey) -> bool {
+        self.former_signing_keys.contains(signer)
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -165,6 +173,12 @@ impl KnownHeads {
             }
         };
         let damaged = |source| HeadsError::Damaged { path: path.to_owned(), source };
+        // First: a newer one has fields that nobody knows here.
+        if let Some(found) =
+            crate::notes::newer(&bytes, VERSION).filter(|_| checked_text::is_whole(&bytes))
+        {
+            return Err(HeadsError::Version { path: path.to_owned(), found });
+        }
         let stored: Stored = serde_json::from_slice(&bytes).map_err(damaged)?;
         if !checked_text::is_whole(&bytes) {
             return Err(damaged(serde::de::Error::custom("its checksum does not fit")));
@@ -211,8 +225,8 @@ impl KnownHeads {
         }
     }
 
-    /// Pins a key that an operator compared, in the place of the one before: what that one signed stays
-    /// good. Call [`KnownHeads::save`] after.
+    /// Pins a key that an operator compared, in the place of the one before: what that one signed still
+    /// opens. Call [`KnownHeads::save`] after.
     pub fn pin_successor(
         &mut self,
         fleet: FleetId,
@@ -403,6 +417,7 @@ mod tests {
             ("", Code::Damaged),
             ("{\"version\":1,\"clusters\":{\"zz\":{}}}", Code::Damaged),
             ("{\"version\":2,\"clusters\":{}}", Code::UnsupportedVersion),
+            ("{\"version\":2,\"fleets\":[]}", Code::UnsupportedVersion),
         ] {
             std::fs::write(&path, text).unwrap();
             assert_eq!(KnownHeads::load(&path).unwrap_err().code(), code, "{text}");

@@ -145,7 +145,7 @@ pub fn take_removed(unread: &mut Unread, listed: &[PointInfo]) -> Vec<Sequence> 
 }
 
 /// Hands over each point that can be read. A manifest is kept until the last point that needs it.
-async fn walk(
+pub(crate) async fn walk(
     reader: &Reader<'_>,
     points: &[PointInfo],
     wanted: Option<&Wanted>,

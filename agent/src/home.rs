@@ -580,7 +580,9 @@ fn new_signing_key(directory: &Path, random: &dyn Random) -> Result<SigningKey, 
     match load_key(&path, SigningKey::from_text) {
         Err(HomeError::KeyMissing { .. }) => {}
         // Cut by a crash, before the fleet could know it.
-        Err(HomeError::Key { .. }) => std::fs::remove_file(&path).map_err(io("remove", &path))?,
+        Err(HomeError::Key { source, .. }) if source.code() != Code::UnsupportedVersion => {
+            std::fs::remove_file(&path).map_err(io("remove", &path))?;
+        }
         result => return result,
     }
     let key = SigningKey::generate(random);

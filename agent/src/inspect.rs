@@ -65,13 +65,14 @@ pub async fn verify_sealed(
 ) -> Result<VerifyReport, PointError> {
     let info = store.point();
     heads.check_name(info.fleet, &info.cluster_name, info.cluster)?;
-    let pinned = heads.cluster(info.cluster).and_then(|known| known.signing_key);
+    let known = heads.cluster(info.cluster);
+    let pinned = known.and_then(|known| known.signing_key);
     let mut event = ProgressEvent {
         bytes_total: info.bundles.iter().map(|entry| entry.bytes).sum(),
         ..ProgressEvent::begin(Phase::Verifying)
     };
     let mut bundles = Vec::new();
-    let mut signer: Option<SigningPublicKey> = pinned;
+    let mut signer: Option<SigningPublicKey> = None;
     for entry in &info.bundles {
         let expect = Expect { signer, ..Expect::of(info.fleet, info.cluster).with_id(entry.id) };
         let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
@@ -84,7 +85,13 @@ pub async fn verify_sealed(
         pumped?;
         let verified = verified?.map_err(opening(kind_word(&entry.kind)))?;
         let header = verified.header.header();
-        // Without a pin, all must at least be signed by one key.
+        if let Some(pinned) = pinned
+            && !known.is_some_and(|known| known.has_replaced(&header.signer))
+        {
+            let checked = verified.header.verify(&pinned).map_err(bundle::OpenError::from);
+            checked.map_err(opening(kind_word(&entry.kind)))?;
+        }
+        // All must be signed by one key.
         signer = Some(header.signer);
         bundles.push(VerifiedBundle {
             id: verified.id,
@@ -100,7 +107,7 @@ pub async fn verify_sealed(
     Ok(VerifyReport {
         bundles,
         signer: signer.fingerprint(),
-        origin_proven: pinned.is_some(),
+        origin_proven: pinned == Some(signer),
         freshness_proven: None,
         blobs_opened: 0,
     })

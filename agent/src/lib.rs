@@ -20,6 +20,7 @@ mod key_notices;
 mod key_orders;
 mod local;
 mod meant;
+mod notes;
 mod on_change;
 pub mod opened;
 mod own_disk;

@@ -190,6 +190,11 @@ impl Local {
         self.engine.lock().await.tell(raise, clear).await
     }
 
+    /// The findings that stand of its cluster, without their words.
+    pub(crate) async fn standing(&self) -> Result<Vec<v1::Finding>, ApiError> {
+        Ok(self.engine.lock().await.standing().await?.unwrap_or_default())
+    }
+
     /// Holds a point of its cluster; also while a backup runs.
     pub(crate) async fn hold(&self, point: Sequence, until: LogTime) -> Result<(), ApiError> {
         crate::point_store::hold(&self.client, &self.cluster, point, until).await
@@ -329,7 +334,7 @@ impl LocalAgent for Local {
                 }
             };
             let result = local.back_up(&mut engine, request, progress).await;
-            let engine_incomplete = engine.status().incomplete;
+            let EngineStatus { incomplete, is_unconfirmed, .. } = engine.status();
             // Who hears of the end may ask again at once.
             drop((engine, asked));
             let message = match &result {
@@ -339,7 +344,8 @@ impl LocalAgent for Local {
                     bytes_done: point.added_bytes,
                     bytes_total: point.added_bytes,
                     point: Some(point.clone()),
-                    incomplete: engine_incomplete.clone(),
+                    incomplete,
+                    unconfirmed: is_unconfirmed,
                     ..v1::BackupProgress::default()
                 }),
                 Err(error) => Err(ApiError::new(error.code(), error.to_string()).into()),

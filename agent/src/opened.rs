@@ -152,6 +152,7 @@ pub struct OpenedPoint {
     manifest_sequence: Sequence,
     signer: SigningPublicKey,
     origin: Origin,
+    is_signer_replaced: bool,
     freshness: Option<Freshness>,
     newer_seen: Option<Sequence>,
     safety_file: bool,
@@ -177,6 +178,7 @@ impl OpenedPoint {
         let wraps = read_small(&*store, info.wraps, BundleKind::Wraps).await?;
         let keys = read_small(&*store, info.key_bundle, BundleKind::Key).await?;
         let Unlocked { keys, signer, pinned } = unlock(&info, opener, known, &wraps, &keys)?;
+        let is_signer_replaced = known.is_some_and(|known| known.has_replaced(&signer));
         let expect = Expect { signer: pinned, ..Expect::of(info.fleet, info.cluster) };
         // From here on all must be signed by the key that the keyring holds.
         let expect = expect.signed_by(signer);
@@ -210,6 +212,8 @@ impl OpenedPoint {
             .await??
         };
         let origin = match (pinned, opener) {
+            // It was lost together with the KEK: who has found them can make any point.
+            _ if is_signer_replaced => Origin::Unproven(signer.fingerprint()),
             // Only who holds the KEK can have made a wrap that it opens.
             (Some(_), _) | (None, Opener::Kek(_) | Opener::Keyring(_)) => Origin::Proven,
             (None, Opener::Recovery(_)) => Origin::Unproven(signer.fingerprint()),
@@ -229,6 +233,7 @@ impl OpenedPoint {
             manifest_sequence,
             signer,
             origin,
+            is_signer_replaced,
             freshness,
             newer_seen,
             safety_file,
@@ -325,6 +330,11 @@ impl OpenedPoint {
     #[must_use]
     pub const fn origin(&self) -> Origin {
         self.origin
+    }
+    /// Whether an operator here has put another key in the place of its signer.
+    #[must_use]
+    pub const fn is_signer_replaced(&self) -> bool {
+        self.is_signer_replaced
     }
     /// Whether it is proved not to be older than what was seen; `None` when not the newest was
     /// asked for.

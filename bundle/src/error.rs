@@ -187,6 +187,15 @@ pub enum OpenError {
     /// It opens, and is written in a way that this program does not know.
     #[error("blob {0} was sealed by a newer program: use that one, or a newer one, here too")]
     NewerBlob(BlobId),
+    /// The same of a record of a manifest, a key bundle or its wraps.
+    #[error("record {index} of the {} bundle was sealed by a newer program: use that one, or a newer one, \
+             here too", kind.as_str())]
+    NewerRecord {
+        /// The file's kind.
+        kind: BundleKind,
+        /// Number of the record, from 0.
+        index: u32,
+    },
     /// A record of a manifest or key bundle does not open.
     #[error("the {} bundle is damaged or was put together from others: record {index} does not \
              open; fetch it again", kind.as_str())]
@@ -261,7 +270,7 @@ impl OpenError {
                 | HeaderError::Field { .. }
                 | HeaderError::BodyMismatch => Code::Damaged,
             },
-            Self::NewerBlob(_) => Code::UnsupportedVersion,
+            Self::NewerBlob(_) | Self::NewerRecord { .. } => Code::UnsupportedVersion,
             Self::BadStatement { .. } => Code::BadSignature,
             Self::WrongFleet { .. } | Self::WrongCluster { .. } => Code::WrongCluster,
             Self::WrongSequence { expected, found } if found < expected => Code::Rollback,

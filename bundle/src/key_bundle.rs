@@ -174,7 +174,7 @@ pub fn open_key_bundle(
         let key = record_key(content_key, index);
         let aad = record_aad(header, index);
         record::open(&mut decoder, &key, &aad, record, MAX_BLOB_BYTES)
-            .map_err(|_| OpenError::Sealed { kind, index })
+            .map_err(|why| why.of(kind, index))
     });
     let contents = |what| OpenError::Contents { kind, what };
     let keyring = opened.next().ok_or_else(|| contents("there is no keyring"))??;

@@ -38,6 +38,16 @@ pub enum KeyFileError {
         /// The line that is wrong.
         part: &'static str,
     },
+    /// Of this key, and of a newer program.
+    #[error(
+        "the {what} has version {found}, which this program does not read: use a newer strongroom"
+    )]
+    Version {
+        /// The key, as people call it.
+        what: &'static str,
+        /// Its version.
+        found: u32,
+    },
     /// A key file, but of another key.
     #[error("this file holds another kind of key ({found}), not the {what}")]
     WrongKind {
@@ -58,8 +68,15 @@ impl KeyFileError {
             Self::Missing { .. } => Code::KeyMissing,
             Self::TooShort { .. } => Code::KeyTooShort,
             Self::Damaged { .. } => Code::Damaged,
+            Self::Version { .. } => Code::UnsupportedVersion,
             Self::WrongKind { .. } => Code::WrongKey,
         }
+    }
+
+    /// Whether the file may well hold a good key, of another kind or version: nobody is to put another in its place.
+    #[must_use]
+    pub const fn is_of_another(&self) -> bool {
+        matches!(self, Self::Version { .. } | Self::WrongKind { .. })
     }
 }
 
@@ -104,6 +121,30 @@ impl KeyFileKind {
         lines(text).any(|line| line == self.kind)
     }
 
+    /// A text with the kind line of a version that is not known here. Not where the checksum is that of a known one:
+    /// then it is the digit that is damaged.
+    fn of_newer(&self, text: &str) -> Option<KeyFileError> {
+        let (line, (name, found)) = lines(text).find_map(|line| {
+            let (name, found) = versioned(line)?;
+            let known = KINDS.iter().filter_map(|kind| versioned(kind));
+            let newest = known.filter(|(of, _)| *of == name).map(|(_, version)| version).max()?;
+            (found > newest).then_some((line, (name, found)))
+        })?;
+        let rest = || lines(text).skip_while(move |other| *other != line).skip(1);
+        if KINDS.iter().any(|kind| has_checksum_of(kind, rest()) == Some(true)) {
+            return None;
+        }
+        let what = self.what;
+        Some(match versioned(self.kind) {
+            Some((ours, _)) if ours == name => KeyFileError::Version { what, found },
+            _ => KeyFileError::WrongKind {
+                what,
+                found: format!("{name}-v{found}"),
+                expected: self.kind,
+            },
+        })
+    }
+
     /// A first line that is not ours: another key's, the beginning of ours, or garbage. What it
     /// says is repeated only when it is a kind we know, for it could be anybody's secret.
     fn not_the_kind(&self, found: &str) -> KeyFileError {
@@ -121,6 +162,26 @@ impl KeyFileKind {
         }
         KeyFileError::Damaged { what, part: "the first line" }
     }
+}
+
+/// Name and version of a kind line.
+fn versioned(line: &str) -> Option<(&str, u32)> {
+    let (name, version) = line.rsplit_once("-v")?;
+    Some((name, version.parse().ok()?))
+}
+
+/// Whether the lines behind a kind line end with the checksum that they would have behind this one.
+fn has_checksum_of<'a>(kind: &str, lines: impl Iterator<Item = &'a str>) -> Option<bool> {
+    let mut checksum = begin_checksum(kind);
+    for line in lines {
+        let (name, digits) = line.split_once(' ')?;
+        let value = Zeroizing::new(hex::decode(digits.trim()).ok()?);
+        if name == "checksum" {
+            return Some(value[..] == end_checksum(checksum));
+        }
+        checksum.update(&value[..]);
+    }
+    None
 }
 
 /// The lines that mean something, of as much text as is looked at. Mails put `>` before what they quote.
@@ -149,7 +210,7 @@ impl KeyFileWriter {
         }
         text.push_str(kind.kind);
         text.push('\n');
-        Self { text, checksum: begin_checksum(kind) }
+        Self { text, checksum: begin_checksum(kind.kind) }
     }
 
     pub(crate) fn part(&mut self, part: &str, value: &[u8]) {
@@ -183,9 +244,9 @@ impl<'a> KeyFileReader<'a> {
         let wanted = kind.kind;
         let mut lines = Box::new(lines(text).skip_while(move |line| *line != wanted));
         if lines.next().is_none() {
-            return Err(kind.not_the_kind(first));
+            return Err(kind.of_newer(text).unwrap_or_else(|| kind.not_the_kind(first)));
         }
-        Ok(Self { what, lines, checksum: begin_checksum(kind) })
+        Ok(Self { what, lines, checksum: begin_checksum(kind.kind) })
     }
 
     pub(crate) fn part(
@@ -210,8 +271,8 @@ impl<'a> KeyFileReader<'a> {
     }
 }
 
-fn begin_checksum(kind: &KeyFileKind) -> Sha256 {
-    Sha256::new().chain_update(CHECKSUM_DOMAIN).chain_update(kind.kind).chain_update([0])
+fn begin_checksum(kind: &str) -> Sha256 {
+    Sha256::new().chain_update(CHECKSUM_DOMAIN).chain_update(kind).chain_update([0])
 }
 
 fn end_checksum(hash: Sha256) -> [u8; 8] {

@@ -140,7 +140,7 @@ pub fn open_manifest(
         let key = record_key(dek, header, index);
         let aad = record_aad(dek, header, index);
         let piece = record::open(&mut decoder, &key, &aad, record, PIECE_BYTES)
-            .map_err(|_| OpenError::Sealed { kind, index })?;
+            .map_err(|why| why.of(kind, index))?;
         reader.feed(&piece)?;
     }
     let manifest = reader.finish()?;

@@ -76,6 +76,16 @@ pub(crate) enum Unopened {
     Newer,
 }
 
+impl Unopened {
+    /// Of this record of a manifest or key bundle.
+    pub(crate) const fn of(self, kind: proto_types::BundleKind, index: u32) -> crate::OpenError {
+        match self {
+            Self::Damaged => crate::OpenError::Sealed { kind, index },
+            Self::Newer => crate::OpenError::NewerRecord { kind, index },
+        }
+    }
+}
+
 /// Opens one whole record, if it is authentic and its plaintext at most `limit` bytes long.
 pub(crate) fn open(
     decoder: &mut Decoder,
@@ -158,6 +168,8 @@ mod tests {
         sealed.extend(newer);
         sealed.extend_from_slice(&tag);
         assert_eq!(open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(), Unopened::Newer);
+        let of_manifest = Unopened::Newer.of(proto_types::BundleKind::Manifest, 0);
+        assert_eq!(of_manifest.code(), proto_types::Code::UnsupportedVersion);
         sealed[PREFIX_BYTES] ^= 1;
         assert_eq!(open(&mut decoder, &key, b"", &sealed, 1).unwrap_err(), Unopened::Damaged);
     }

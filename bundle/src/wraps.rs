@@ -165,6 +165,14 @@ impl Wraps {
         if header.predecessor.is_zero() {
             return Err(bad_field("predecessor"));
         }
+        // They are as their signer made them: a suite that is not known here is a newer one.
+        let suites =
+            [(kek, &SUITE_AES256GCM_HKDF_SHA256.to_le_bytes()[..]), (recovery, &hpke_suite()[..])];
+        for (index, (wrap, known)) in (0..).zip(suites) {
+            if wrap.get(6..6 + known.len()).is_some_and(|suite| suite != known) {
+                return Err(OpenError::NewerRecord { kind: BundleKind::Wraps, index });
+            }
+        }
         let kek = read_kek_wrap(&kek[4..], header).ok_or(OpenError::Record { index: 0 })?;
         let recovery =
             read_recovery_wrap(&recovery[4..], header).ok_or(OpenError::Record { index: 1 })?;

@@ -9,6 +9,7 @@ mod hot;
 mod lasting;
 pub(crate) mod levels;
 mod log_clock;
+pub(crate) mod marks;
 mod rounds;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 use crate::raft::{Published, RAFT_MESSAGES_VERSION};
 use levels::{HeldBack, Levels};
 use log_clock::{Heard, Known, LogClock, Round, Verdict};
+use marks::{Marks, Start};
 
 pub(crate) use rounds::hold;
 
@@ -50,6 +52,7 @@ pub(crate) struct Answer {
     pub(crate) syncs: SyncFigure,
     /// Whether its disk is at its reserve.
     lacks_room: bool,
+    start: Start,
 }
 
 impl Answer {
@@ -64,6 +67,7 @@ impl Answer {
             log_time: None,
             syncs: SyncFigure::default(),
             lacks_room: false,
+            start: Start::default(),
         }
     }
 
@@ -81,6 +85,7 @@ impl Answer {
                 p99_micros: status.log_sync_p99_micros,
             },
             lacks_room: status.lacks_room,
+            start: Start { id: status.start_id, log_index: status.start_log_index },
         }
     }
 }
@@ -98,6 +103,7 @@ pub(crate) struct RollCall {
     published: watch::Receiver<Published>,
     /// How many rounds this node has made as the leader.
     rounds: watch::Sender<u64>,
+    marks: Marks,
 }
 
 impl RollCall {
@@ -107,6 +113,7 @@ impl RollCall {
         levels: Levels,
         sync_times: SyncTimes,
         published: watch::Receiver<Published>,
+        marks: Marks,
     ) -> Self {
         Self {
             clock,
@@ -118,12 +125,18 @@ impl RollCall {
             log_clock: Mutex::default(),
             published,
             rounds: watch::channel(0).0,
+            marks,
         }
     }
 
     /// The levels this node works with.
     pub(crate) fn levels(&self) -> Levels {
         self.levels
+    }
+
+    /// How far each coordinator's log is known to have reached.
+    pub(crate) const fn marks(&self) -> &Marks {
+        &self.marks
     }
 
     fn elapsed_ms(&self) -> u64 {
@@ -162,6 +175,8 @@ impl RollCall {
             status.log_time_ms = known.time.as_millis();
             status.log_time_as_of_index = known.as_of.get();
         }
+        (status.start_id, status.start_log_index) =
+            (self.marks.start.id, self.marks.start.log_index);
         status.clock_ms = self.clock.now().as_millis();
     }
 
@@ -188,8 +203,9 @@ impl RollCall {
         ))
     }
 
-    /// The leader says what log time is.
+    /// The leader says what log time is, and who has acknowledged what.
     pub(crate) fn told(&self, request: &v1::GetNodeStatusRequest) {
+        self.marks.told(&request.acknowledged);
         if let Some(known) = Known::told(request.log_time_ms, request.log_time_as_of_index) {
             self.log_clock().set(known, self.elapsed_ms());
         }

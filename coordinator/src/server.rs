@@ -121,11 +121,13 @@ async fn serve(
     peers.say(levels);
     let last_of_log = opened.log.bounds().last.map(|id| id.index);
     let last_of_snapshot = opened.snapshots.newest().map(|newest| newest.last_index().unwrap_or(0));
-    match last_of_log.max(last_of_snapshot) {
+    let last = last_of_log.max(last_of_snapshot);
+    match last {
         None => wiped::refuse(config.node_id, levels, &peers).await?,
         Some(last) => wiped::refuse_set_back(config.node_id, last, &peers).await?,
     }
-    let (snapshots, room) = (opened.snapshots, opened.room);
+    let (snapshots, room, home) = (opened.snapshots, opened.room, opened.home.clone());
+    let marks = roll_call::marks::Marks::load(&env, &home, last.unwrap_or(0)).await;
     let carried = Carried::new(env.clone(), opened.bundles.clone(), opened.ledger.clone());
     let machine = StateMachine::new(
         env.clone(),
@@ -143,6 +145,7 @@ async fn serve(
         levels,
         opened.log.sync_times(),
         machine.subscribe(),
+        marks,
     ));
     let raft =
         RaftNode::start(&config, env.clone(), peers.clone(), opened.log, machine, roll).await?;
@@ -221,6 +224,7 @@ async fn serve(
             Ok("following the authority ended")
         }
         () = roll_call::hold(&env, &raft, &peers, config.findings) => Ok("the roll call ended"),
+        () = raft.roll().marks().keep(&env, &home) => Ok("noting marks ended"),
         () = connections::watch(&raft, doors, &held) => Ok("watching connections ended"),
         () = keeper.scrub_by_itself(&env, config.scrub) => Ok("scrubbing ended"),
         () = keeper.scrub_bucket(config.scrub) => Ok("scrubbing ended"),

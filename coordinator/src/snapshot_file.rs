@@ -159,6 +159,9 @@ pub enum SnapshotFileError {
         /// Its version.
         found: u32,
     },
+    /// It is as it was saved, and its state has what only a newer program knows.
+    #[error("the snapshot is whole, and of a newer program: {0}")]
+    Newer(#[source] coordinator_core::codec::DecodeError),
     /// Not to its end.
     #[error("the snapshot is cut short: save it again, or use another copy")]
     CutShort,
@@ -210,7 +213,7 @@ impl SnapshotFileError {
                 Code::NoSpace
             }
             Self::Io { .. } => Code::LocalIo,
-            Self::Version { .. } => Code::UnsupportedVersion,
+            Self::Version { .. } | Self::Newer(_) => Code::UnsupportedVersion,
             Self::TooLarge { .. } => Code::TooLarge,
             Self::NotASnapshot { .. } | Self::CutShort | Self::Unsealed | Self::Damaged { .. } => {
                 Code::Damaged

@@ -111,14 +111,13 @@ pub(crate) async fn refuse(this: NodeId, levels: Levels, peers: &Peers) -> Resul
     }
 }
 
-/// Whether an answer says that this node kept something for the fleet before. That it acknowledged log
-/// entries only the leader knows, and only until there is another: but with the bundles in a bucket
-/// nobody may know more of one of the first members.
+/// Whether an answer says that this node kept something for the fleet before. With the bundles in a
+/// bucket nobody may know more of one of the first members than that it acknowledged log entries.
 const fn took_part(answer: &v1::GetNodeStatusResponse) -> bool {
     answer.knows_caller || answer.caller_log_index > 0
 }
 
-/// Refuses to start on a directory that lacks what this node acknowledged to the leader: it was set back
+/// Refuses to start on a directory that lacks what this node acknowledged to any leader: it was set back
 /// to an older state as a whole, which nothing in it tells. Before anything is acknowledged anew.
 pub(crate) async fn refuse_set_back(
     this: NodeId,
@@ -127,14 +126,14 @@ pub(crate) async fn refuse_set_back(
 ) -> Result<(), ApiError> {
     let answers = ask(peers).await;
     let lost = answers.iter().find(|(_, answer)| answer.caller_log_index > last);
-    let Some((leader, answer)) = lost else { return Ok(()) };
+    let Some((other, answer)) = lost else { return Ok(()) };
     Err(ApiError::new(
         Code::Damaged,
         format!(
-            "the data directory of node {this} ends at log entry {last}, but it acknowledged entry {} \
-             to node {leader}: it was damaged, or set back to an older state, as by a snapshot of its disk. \
+            "the data directory of node {this} ends at log entry {last}, but node {other} knows that it acknowledged \
+             entry {}: it was damaged, or set back to an older state, as by a snapshot of its disk. \
              Bring the newer state back; if that is gone, do not start it under its old id: rejoin as a \
-             new node",
+             new node. Where most coordinators were set back: docs/operations/majority-lost.md",
             answer.caller_log_index
         ),
     ))

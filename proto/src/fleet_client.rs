@@ -377,6 +377,18 @@ impl FleetClient {
         F: Fn(Channel) -> Fut,
         Fut: Future<Output = Result<tonic::Response<T>, Status>>,
     {
+        self.call_any(what, call).await.map(|(answer, _)| answer)
+    }
+
+    /// [`Self::call`], with the address that answered.
+    ///
+    /// # Errors
+    /// As that.
+    pub async fn call_any<T, F, Fut>(&self, what: &str, call: F) -> Result<(T, Arc<str>), ApiError>
+    where
+        F: Fn(Channel) -> Fut,
+        Fut: Future<Output = Result<tonic::Response<T>, Status>>,
+    {
         let started = self.env.clock.elapsed_millis();
         let total = u64::try_from(self.policy.total_timeout.as_millis()).unwrap_or(u64::MAX);
         let mut delays = ExponentialBuilder::default()
@@ -396,7 +408,7 @@ impl FleetClient {
                     match self.require_newest(said, &address).await {
                         Ok(()) => {
                             self.note_trouble(what, None);
-                            return Ok(response.into_inner());
+                            return Ok((response.into_inner(), address));
                         }
                         Err(error) => (error, true),
                     }
@@ -446,6 +458,36 @@ impl FleetClient {
                 tokio::time::sleep(delay).await;
             }
         }
+    }
+
+    /// Asks the coordinator at one address, once, for as long as the caller waits.
+    ///
+    /// # Errors
+    /// What it refuses; or that it is out of reach, of a lost fleet, or not known here.
+    pub async fn call_one<T, Fut>(
+        &self,
+        address: &str,
+        call: impl FnOnce(Channel) -> Fut,
+    ) -> Result<T, ApiError>
+    where
+        Fut: Future<Output = Result<tonic::Response<T>, Status>>,
+    {
+        let channel = {
+            let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+            known.iter().find(|known| *known.address == *address).map(|it| it.channel.clone())
+        };
+        let gone = || ApiError::new(Code::Unavailable, format!("{address} is no coordinator"));
+        let answer = call(channel.ok_or_else(gone)?).await;
+        let answer = answer.map_err(|status| self.heard(status, address))?;
+        self.require_newest(Generation::of(answer.metadata()), address).await?;
+        Ok(answer.into_inner())
+    }
+
+    /// The coordinators that it was given.
+    #[must_use]
+    pub fn given(&self) -> Vec<String> {
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        known[..self.given].iter().map(|known| known.address.as_ref().to_owned()).collect()
     }
 
     fn count(&self) -> usize {

@@ -124,8 +124,13 @@ pub trait BundleStore: Send + Sync + fmt::Debug + 'static {
         let tail = proto_types::MAX_TRAILER_BYTES;
         let from = size.saturating_sub(tail as u64);
         let tail = self.read_range(id, from, tail)?;
-        SignedHeader::from_tail(&tail, size)
-            .map_err(|source| BundleError::Header { id: *id, source })
+        SignedHeader::from_tail(&tail, size).map_err(|source| {
+            // A newer format may end otherwise; it begins as all do.
+            let lead = self.read_range(id, 0, proto_types::LEAD_BYTES).unwrap_or_default();
+            let newer =
+                proto_types::BundleKind::from_lead(&lead).err().filter(HeaderError::is_newer);
+            BundleError::Header { id: *id, source: newer.unwrap_or(source) }
+        })
     }
 
     /// Reads a whole bundle and compares it with its name, without keeping it in memory: what a
@@ -281,7 +286,7 @@ pub enum BundleError {
         source: Box<BucketError>,
     },
     /// The end of the file is no header.
-    #[error("the copy of bundle {id} kept here has no valid header")]
+    #[error("the copy of bundle {id} kept here has no header that this program reads")]
     Header {
         /// The bundle.
         id: BundleId,
@@ -302,6 +307,7 @@ impl BundleError {
             Self::NotFound { .. } => Code::BundleNotFound,
             Self::NotBegun { .. } | Self::WrongOffset { .. } => Code::InvalidArgument,
             Self::WrongLength { .. } | Self::WrongDigest { .. } => Code::DigestMismatch,
+            Self::Header { source, .. } if source.is_newer() => Code::UnsupportedVersion,
             Self::Damaged { .. } | Self::Header { .. } => Code::Damaged,
         }
     }

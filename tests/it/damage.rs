@@ -225,6 +225,24 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
         harbour.backup(&address, &[Content::file("a", &[round; 100])]).await;
     }
     fleet.caught_up(old).await;
+    let newest = proto::v1::GetPointRequest {
+        cluster_name: "harbour".to_owned(),
+        which: Some(proto::v1::get_point_request::Which::Newest(true)),
+        stale: false,
+    };
+    let viewer = fleet.operator(proto::identity::Role::Viewer);
+    let newest = viewer.catalog(&address).get_point(newest).await.expect("a point").into_inner();
+    let reached = newest.point.expect("a point").log_index;
+    let others = Fleet::others(old);
+    for id in others {
+        let marks = fleet.node(id).data().join("ACKNOWLEDGED");
+        tests::wait::until_so("what it acknowledged is noted", async || {
+            let lines = std::fs::read_to_string(&marks).unwrap_or_default();
+            let line = lines.lines().find(|line| line.starts_with(&format!("{old} ")));
+            line.and_then(|line| line.split(' ').nth(2)?.parse::<u64>().ok()) >= Some(reached)
+        })
+        .await;
+    }
     let set_back = |fleet: &mut Fleet| {
         fleet.node_mut(old).kill();
         std::fs::remove_dir_all(&data).expect("removed");
@@ -236,11 +254,39 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     let told = fleet.node(old).log().tail();
     assert!(told.contains("set back to an older state") && told.contains("rejoin"), "{told}");
 
-    // Where the leader's memory is gone, too, a majority's log decides, and it gets all that it lacks.
+    // Whoever leads knows it, also after all were stopped.
     fleet.stop_all().await;
-    fleet.start_all();
+    others.into_iter().for_each(|id| fleet.node_mut(id).start());
+    let admin = fleet.operator(proto::identity::Role::Admin);
+    for id in others {
+        fleet.serves(&admin, id).await;
+    }
+    fleet.node_mut(old).start();
+    assert!(!fleet.node_mut(old).wait_end().await.success());
+    let told = fleet.node(old).log().tail();
+    assert!(told.contains("set back to an older state"), "{told}");
+
+    // It starts before all who know: a majority's log decides, it gets all that it lacks, and people are told.
+    fleet.stop_all().await;
+    let starts =
+        |fleet: &Fleet| fleet.node(old).log().events().iter().filter(|e| e.is("serving")).count();
+    let before = starts(&fleet);
+    fleet.node_mut(old).start();
+    tests::wait::until_so("it serves", async || starts(&fleet) > before).await;
+    others.into_iter().for_each(|id| fleet.node_mut(id).start());
     fleet.ready().await;
     fleet.caught_up(old).await;
+    let found = tests::until("it is told", async || {
+        let found = fleet.admin_cli().json(&["finding", "list"]).await;
+        let is_it = |finding: &&serde_json::Value| finding["kind"] == "disk-set-back";
+        let found: Vec<_> = found.as_array()?.iter().filter(is_it).cloned().collect();
+        (!found.is_empty()).then_some(found)
+    })
+    .await;
+    let is_of_it = |found: &serde_json::Value| {
+        tests::agent::text(found, "message").starts_with(&format!("node {old} started"))
+    };
+    assert!(found.iter().all(is_of_it), "{found:?}");
     let points = fleet.admin_cli().json(&["backup", "list", "--cluster", "harbour"]).await;
     assert_eq!(points.as_array().map(Vec::len), Some(4), "{points}");
     let status = fleet.status(old).await;

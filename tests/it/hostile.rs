@@ -259,3 +259,89 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     let kinds: Vec<String> = found.iter().map(|finding| text(finding, "kind")).collect();
     assert!(kinds.contains(&"head-rolled-back".to_owned()), "{kinds:?}");
 }
+
+/// The agent anew, with these coordinators in its config.
+async fn start_with(agent: &mut Agent, addresses: &[String]) {
+    let config = std::fs::read_to_string(agent.config()).expect("agent.toml");
+    let line =
+        config.lines().find(|line| line.starts_with("coordinators = ")).expect("coordinators");
+    let config = config.replace(line, &format!("coordinators = {addresses:?}"));
+    std::fs::write(agent.config(), config).expect("agent.toml");
+    agent.start().await;
+}
+
+async fn dispute(agent: &Agent) -> Option<String> {
+    let found = agent.findings().await;
+    let mut found = found.as_array().expect("a list").iter();
+    found.find(|finding| finding["kind"] == "point-disputed").map(|it| text(it, "message"))
+}
+
+#[tokio::test]
+async fn invariant_k3_a_point_that_one_coordinator_acknowledges_alone_is_made_anew_at_another() {
+    let fleet = Fleet::start().await;
+    let source = fleet.scratch("source");
+    std::fs::write(source.join("conf"), "first\n").expect("a file");
+    let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    agent.backup().await;
+    agent.kill();
+    let liar = between(&fleet, &agent).await;
+    liar.swallow_commits();
+    // One that is small, one that is uploaded, and one that says that nothing changed.
+    let large = tests::points::noise(50_000, 1);
+    for (round, content) in [&b"second\n"[..], &large, &large].into_iter().enumerate() {
+        if round < 2 {
+            std::fs::write(source.join("conf"), content).expect("a file");
+        }
+        start_with(&mut agent, &[liar.address(), fleet.address(2), fleet.address(3)]).await;
+        let point = agent.backup().await.to_string();
+        let to = fleet.scratch("out").join(round.to_string());
+        let _ = agent.restore(&["--point", &point], &to).await.success();
+        assert!(std::fs::read(to.join("conf")).expect("restored") == content, "{round}");
+        let told = dispute(&agent).await.expect("a finding");
+        assert!(told.contains(&format!("at {} acknowledged", liar.address())), "{told}");
+        agent.kill();
+    }
+}
+
+#[tokio::test]
+async fn invariant_k3_a_second_opinion_that_is_false_or_not_to_be_had_stops_no_backup() {
+    let fleet = Fleet::start().await;
+    let source = fleet.scratch("source");
+    std::fs::write(source.join("conf"), "first\n").expect("a file");
+    let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
+    agent.backup().await;
+
+    // The others of its config do not answer: it is said.
+    agent.kill();
+    let nobody = tests::ports::Port::reserve();
+    start_with(&mut agent, &[fleet.address(1), nobody.address()]).await;
+    let done = agent.try_backup().await.success();
+    assert_eq!(done.json()["unconfirmed"], true);
+    // One address, as of a load balancer, promises no more than one word.
+    agent.kill();
+    start_with(&mut agent, &[fleet.address(1)]).await;
+    let done = agent.try_backup().await.success();
+    assert!(done.json()["unconfirmed"].is_null(), "{done:?}");
+    assert_eq!(dispute(&agent).await, None);
+
+    // One denies what is there, and two have it.
+    agent.kill();
+    let liar = between(&fleet, &agent).await;
+    liar.tell(|path, message| {
+        let mut answer = v1::GetKeyStatusResponse::decode(message).ok()?;
+        answer.clusters.first_mut()?.cluster.as_mut()?.head_sequence = 1;
+        path.ends_with("/GetKeyStatus").then(|| answer.encode_to_vec())
+    });
+    start_with(&mut agent, &[fleet.address(1), liar.address(), fleet.address(3)]).await;
+    // Where it is slow, the third one is heard first.
+    let told = tests::until("the lie is told", async || {
+        let _ = agent.try_backup().await.success();
+        let told = dispute(&agent).await;
+        agent.kill();
+        agent.start().await;
+        told
+    })
+    .await;
+    assert!(told.contains(&format!("at {} said", liar.address())), "{told}");
+    assert!(told.ends_with("a third one has it"), "{told}");
+}

@@ -251,7 +251,8 @@ async fn signing_key_lost_is_found_again_or_waits_for_an_operator() {
     // Both are lost: the agent makes new ones, and nothing is proved by them.
     agent.kill();
     std::fs::remove_file(&path).expect("removed");
-    std::fs::remove_file(agent.kek()).expect("removed");
+    let lost_kek = fleet.scratch("found").join("kek.key");
+    std::fs::rename(agent.kek(), &lost_kek).expect("moved");
     agent.start().await;
     let point = agent.backup().await;
     assert!(findings(&agent).await.contains(&"key-lineage-unapproved".to_owned()));
@@ -290,23 +291,18 @@ async fn signing_key_lost_is_found_again_or_waits_for_an_operator() {
     let point = agent.backup().await;
     assert_eq!(proofs(point).await, point, "proved again");
     opens_with_the_kek(&agent, &fleet, point, "approved\n").await;
-    // What the lost key signed is still the cluster's, by the recovery key.
-    let (to, key) = (fleet.scratch("before"), fleet.recovery_files());
-    drop(
-        agent
-            .cli
-            .run(&[
-                "restore",
-                "--point",
-                "harbour@2",
-                "--to",
-                shown(&to),
-                "--recovery-key",
-                shown(&key),
-            ])
-            .await
-            .success(),
-    );
+    // What the lost key signed comes back, by either key, and is not proven: who found the key can sign, too.
+    let key = fleet.recovery_files();
+    for (option, key) in [("--recovery-key", &key), ("--kek", &lost_kek)] {
+        let to = fleet.scratch(&format!("before{option}"));
+        let restore = ["restore", "--point", "harbour@2", "--to", shown(&to), option, shown(key)];
+        let trust = agent.cli.json(&restore).await["trust"].clone();
+        assert!(trust["origin"] == "unproven" && trust["signer_replaced"] == true, "{trust}");
+    }
+    for (point, is_proven) in [(2, false), (point, true)] {
+        let verify = ["backup", "verify", &format!("harbour@{point}")];
+        assert_eq!(agent.cli.json(&verify).await["origin_proven"], is_proven, "{point}");
+    }
 }
 
 fn shares_in(directory: &Path) -> Vec<String> {

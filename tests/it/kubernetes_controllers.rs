@@ -375,3 +375,63 @@ async fn kubernetes_points_too_old_are_told_by_an_agent_and_taken_back() {
         .await;
     }
 }
+
+/// Ends the agent once its newest point lacks the objects, and leaves of its directory what a pod gets from elsewhere.
+async fn lose_the_volume(agent: &mut Agent) {
+    until("the newest point lacks them", async || {
+        let is_one =
+            |(path, _): &(String, bool)| path.ends_with("rule-1") || path.ends_with("robot");
+        (!items(agent).await.iter().any(is_one)).then_some(())
+    })
+    .await;
+    agent.kill();
+    for file in std::fs::read_dir(agent.directory()).expect("its directory").flatten() {
+        if !["agent.toml", "kek.key", "signing.key"].iter().any(|kept| file.file_name() == *kept) {
+            let path = file.path();
+            std::fs::remove_file(&path)
+                .or_else(|_| std::fs::remove_dir_all(&path))
+                .expect("removed");
+        }
+    }
+}
+
+#[tokio::test]
+async fn kubernetes_an_agent_on_an_empty_volume_restores_what_fell_and_not_what_was_taken_away() {
+    let test = "kubernetes_an_agent_on_an_empty_volume_*";
+    let Some((fleet, server, proxy, directory)) = nv(test).await else { return };
+    let mut agent =
+        Agent::enrol_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD)).await;
+    lose_everything(&server, &agent).await;
+    lose_the_volume(&mut agent).await;
+    set_ready(&server, 3).await;
+    agent.start().await;
+    until_in(DEADLINE, "they are back", async || found(&agent, "controller-restored").await).await;
+    assert_eq!(server.get(&format!("{MAPS}/rule-1")).await["data"]["deny"], "all");
+    assert!(server.has(&format!("{ACCOUNTS}/robot")).await);
+
+    // Somebody takes them away while it runs.
+    until_in(DEADLINE, "all is well", async || {
+        let is_kept = items(&agent).await.iter().any(|(path, _)| path.ends_with("robot"));
+        let kinds = findings(&agent).await;
+        let is_trouble = |kind: &str| ["controller-empty", "controller-stopped"].contains(&kind);
+        (is_kept && !kinds.iter().any(|(kind, _)| is_trouble(kind))).then_some(())
+    })
+    .await;
+    server.delete(&format!("{MAPS}/rule-1")).await;
+    server.delete(&format!("{ACCOUNTS}/robot")).await;
+    lose_the_volume(&mut agent).await;
+    agent.start().await;
+    let told = until_in(DEADLINE, "a person is asked", async || {
+        found(&agent, "controller-in-doubt").await
+    })
+    .await;
+    assert!(told.contains("holds its objects, and newer ones do not"), "{told}");
+    // There is no point that it would restore from.
+    let notes = agent.directory().join("controllers.json");
+    let noted = until("it takes notes", async || {
+        let notes: Value = serde_json::from_slice(&std::fs::read(&notes).ok()?).ok()?;
+        notes["controllers"]["kubernetes/guard"].as_object().cloned()
+    })
+    .await;
+    assert_eq!(noted["point"], Value::Null);
+}

@@ -1,9 +1,10 @@
 //! A coordinator that lies: it shows a true certificate, passes every call on to an honest coordinator, and
-//! changes some of the answers on their way back.
+//! changes some of the answers on their way back. Or it acknowledges commits that it tells nobody of.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
@@ -38,6 +39,7 @@ pub struct Liar {
     port: Port,
     lie: Arc<Mutex<Lie>>,
     forged: Arc<Mutex<Forged>>,
+    swallows: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
@@ -56,7 +58,13 @@ impl Liar {
             Box::pin(secured(incoming(listener), tls.server().expect("a server")));
         let forged = Arc::default();
         let channel = caller.channel(honest);
-        let service = Passing { channel, lie: lie.clone(), forged: Arc::clone(&forged) };
+        let swallows = Arc::new(AtomicBool::new(false));
+        let service = Passing {
+            channel,
+            lie: lie.clone(),
+            forged: Arc::clone(&forged),
+            swallows: swallows.clone(),
+        };
         let task = tokio::spawn(async move {
             while let Some(Ok(connection)) = connections.next().await {
                 let service = TowerToHyperService::new(service.clone());
@@ -67,7 +75,7 @@ impl Liar {
                 });
             }
         });
-        Self { port, lie, forged, task }
+        Self { port, lie, forged, swallows, task }
     }
 
     /// `host:port` of it.
@@ -82,6 +90,11 @@ impl Liar {
     /// When a lie panicked.
     pub fn tell(&self, lie: impl Fn(&str, &[u8]) -> Option<Vec<u8>> + Send + 'static) {
         *self.lie.lock().expect("no lie panicked") = Box::new(lie);
+    }
+
+    /// Answers commits by itself from now on.
+    pub fn swallow_commits(&self) {
+        self.swallows.store(true, Ordering::Relaxed);
     }
 
     /// Has these bundles beside the honest ones from now on.
@@ -109,6 +122,7 @@ struct Passing {
     channel: Channel,
     lie: Arc<Mutex<Lie>>,
     forged: Arc<Mutex<Forged>>,
+    swallows: Arc<AtomicBool>,
 }
 
 impl Passing {
@@ -121,13 +135,24 @@ impl Passing {
         let at = |offset: u64| usize::try_from(offset.min(total_bytes)).expect("it is in memory");
         let end = if asked.length == 0 { total_bytes } else { asked.offset + asked.length };
         let data = whole.slice(at(asked.offset)..at(end));
-        let message = v1::ReadBundleResponse { data, total_bytes }.encode_to_vec();
-        let mut trailers = http::HeaderMap::new();
-        trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
-        let body = Whole { data: Some(framed(&message)), trailers: Some(trailers) };
-        let answer = http::Response::builder().header("content-type", "application/grpc");
-        Some(answer.body(Body::new(body)).expect("a valid answer"))
+        Some(own_answer(&v1::ReadBundleResponse { data, total_bytes }.encode_to_vec()))
     }
+}
+
+/// The acknowledgement of a commit that nobody else hears of.
+fn acknowledged(asked: &[u8]) -> Option<http::Response<Body>> {
+    let asked = v1::CommitPointRequest::decode(asked.get(5..)?).ok()?;
+    let point = v1::Point { sequence: asked.sequence, proofs: asked.proofs, ..Default::default() };
+    let answer = v1::CommitPointResponse { point: Some(point), ..Default::default() };
+    Some(own_answer(&answer.encode_to_vec()))
+}
+
+fn own_answer(message: &[u8]) -> http::Response<Body> {
+    let mut trailers = http::HeaderMap::new();
+    trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
+    let body = Whole { data: Some(framed(message)), trailers: Some(trailers) };
+    let answer = http::Response::builder().header("content-type", "application/grpc");
+    answer.body(Body::new(body)).expect("a valid answer")
 }
 
 /// A message behind its length and a flag.
@@ -158,13 +183,17 @@ where
         let path = request.uri().path().to_owned();
         let request = request.map(Body::new);
         Box::pin(async move {
-            let request = if path.ends_with("/ReadBundle") {
+            let swallows =
+                path.ends_with("/CommitPoint") && passing.swallows.load(Ordering::Relaxed);
+            let request = if swallows || path.ends_with("/ReadBundle") {
                 let (parts, body) = request.into_parts();
                 let whole = match Whole::read(body).await {
                     Ok(whole) => whole,
                     Err(status) => return Ok(status.into_http()),
                 };
-                if let Some(answer) = whole.data.as_ref().and_then(|data| passing.forged(data)) {
+                let own =
+                    |data: &Bytes| if swallows { acknowledged(data) } else { passing.forged(data) };
+                if let Some(answer) = whole.data.as_ref().and_then(own) {
                     return Ok(answer);
                 }
                 http::Request::from_parts(parts, Body::new(whole))

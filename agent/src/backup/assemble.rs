@@ -288,6 +288,15 @@ pub(crate) fn is_alike(surveys: &[Survey], previous: &Previous) -> bool {
             == previous.current.items.len()
 }
 
+/// What the key bundle holds of items that are not read again.
+pub(crate) fn kept_secret_bytes(surveys: &[Survey], previous: Option<&Previous>) -> u64 {
+    let fates = surveys.iter().flat_map(|survey| &survey.fates);
+    let kept = fates.filter(|fate| !matches!(fate, Fate::Read { .. })).filter_map(Fate::last);
+    let pieces = kept.flat_map(|item| &items_of(previous)[item as usize].content);
+    let is_secret = |piece: &&Piece| matches!(piece, Piece::Blob { location: Location::Key, .. });
+    pieces.filter(is_secret).map(Piece::plain_len).sum()
+}
+
 /// Items that a delta against the base would probably list.
 pub(crate) fn delta_items(surveys: &[Survey], previous: &Previous) -> u64 {
     let items = &previous.current.items;

@@ -21,6 +21,7 @@ use super::findings::Troubles;
 use super::hints::Name;
 use super::previous::Previous;
 use super::run::{Keep, Outcome, Run};
+use super::second_opinion::Committed;
 use crate::home::Home;
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::sources::Version;
@@ -244,6 +245,10 @@ impl Run<'_> {
         self.progress
             .on(ProgressEvent { items: totals.items, ..ProgressEvent::begin(Phase::Committing) });
         let parent = self.parent(previous).map(|h| Bytes::copy_from_slice(h.manifest.as_bytes()));
+        let manifest = match &content {
+            v1::commit_point_request::Content::Changed(changed) => changed.manifest_id.clone(),
+            v1::commit_point_request::Content::Unchanged(_) => parent.clone().unwrap_or_default(),
+        };
         let request = v1::CommitPointRequest {
             write_id: Some(self.engine.client.next_write_id()),
             epoch: self.session.epoch.get(),
@@ -256,14 +261,15 @@ impl Run<'_> {
             items: totals.items,
             logical_bytes: totals.bytes,
         };
-        let response = self
+        let (response, by) = self
             .engine
             .client
-            .call("committing the point", |channel| {
+            .call_any("committing the point", |channel| {
                 let request = request.clone();
                 async move { BackupClient::new(channel).commit_point(request).await }
             })
             .await?;
+        self.engine.confirm(&Committed { sequence, manifest }, &by).await?;
         self.session.hear_level(response.level);
         self.engine.note_wanted(response.key_orders, response.recovery_generation);
         self.engine.client.hear(response.coordinators).await;

@@ -124,7 +124,7 @@ pub(super) struct Watch {
 impl Watch {
     /// With what an agent before this one noted. Notes that cannot be read cost the comparison with the point before.
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
-        let path = directory.join(FILE);
+        let path = crate::notes::place(directory, FILE, VERSION);
         let read = std::fs::read(&path).ok();
         let notes = read.and_then(|bytes| serde_json::from_slice::<Notes>(&bytes).ok());
         let notes = notes.filter(|notes| notes.version == VERSION).unwrap_or_default();
@@ -484,8 +484,8 @@ impl Engine {
         Ok(())
     }
 
-    /// The findings that stand of this cluster, kind and subject only; `None` where nobody says.
-    pub(super) async fn standing(&self) -> Result<Option<Vec<v1::Finding>>, ApiError> {
+    /// The findings that stand of this cluster, without their words; `None` where nobody says.
+    pub(crate) async fn standing(&self) -> Result<Option<Vec<v1::Finding>>, ApiError> {
         let request = v1::ReportFindingsRequest {
             write_id: Some(self.client.next_write_id()),
             epoch: self.status.epoch,

@@ -30,6 +30,7 @@ use super::lost_keys::listed_bundles;
 use super::notebook::Notebook;
 use super::previous::{Head, Previous, Shelf};
 use super::run::{Keep, Outcome, Run};
+use super::second_opinion::Opinions;
 use super::tables::Tables;
 use super::{BackupError, opening};
 use crate::config::Config;
@@ -72,6 +73,8 @@ pub struct EngineStatus {
     /// Whether the newest point was made without some source, or by what `agent.toml` no longer says of it, or there
     /// is no point.
     pub lacks_a_source: bool,
+    /// Whether the config names several coordinators, and no two of them said that they have the last point.
+    pub is_unconfirmed: bool,
 }
 
 /// What the fleet said when it made this agent the active one.
@@ -156,6 +159,8 @@ pub struct Engine {
     /// Ends when this machine has what it keeps of the last backup.
     keeping: Option<oneshot::Receiver<()>>,
     pub(super) rolled_back: Option<RolledBack>,
+    /// What other coordinators said of acknowledged points.
+    pub(super) opinions: Opinions,
     runs: u64,
     /// Whether the last point lacks something that was there all the time.
     has_missed: bool,
@@ -218,6 +223,7 @@ impl Engine {
             notebook,
             keeping: None,
             rolled_back: None,
+            opinions: Opinions::default(),
             runs: 0,
             has_missed: false,
             status: EngineStatus::default(),
@@ -247,7 +253,8 @@ impl Engine {
     /// Where it stands.
     #[must_use]
     pub fn status(&self) -> EngineStatus {
-        EngineStatus { lacks_a_source: self.lacks_a_source(), ..self.status.clone() }
+        let (lacks_a_source, is_unconfirmed) = (self.lacks_a_source(), self.is_unconfirmed());
+        EngineStatus { lacks_a_source, is_unconfirmed, ..self.status.clone() }
     }
 
     /// Where the newest point is not open here, nobody knows, and it says no.
@@ -501,14 +508,14 @@ impl Engine {
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
-        let mut point = self.run_mended(request, progress.clone()).await?;
+        let mut point = self.run_believed(request, progress.clone()).await?;
         // It has another name now, under which the next point finds it.
         for _ in 0..AGAIN_MAX {
             if !std::mem::take(&mut self.has_missed) {
                 break;
             }
             match self
-                .run_mended(
+                .run_believed(
                     BackupRequest { full: false, is_sequel: true, ..request },
                     progress.clone(),
                 )
@@ -522,7 +529,7 @@ impl Engine {
         if self.keys_wanted() {
             self.ask_for_recovery();
             match self
-                .run_mended(BackupRequest { full: false, is_sequel: true, ..request }, progress)
+                .run_believed(BackupRequest { full: false, is_sequel: true, ..request }, progress)
                 .await
             {
                 Ok(with_keys) => point = with_keys,
@@ -544,6 +551,34 @@ impl Engine {
     /// The keys of the newest point.
     pub(super) fn newest_keyring(&self) -> Option<&Arc<bundle::Keyring>> {
         self.previous.as_ref().map(|previous| &previous.keyring)
+    }
+
+    /// One backup, once more at the coordinator that denied its point.
+    async fn run_believed(
+        &mut self,
+        request: BackupRequest,
+        progress: Arc<dyn Progress>,
+    ) -> Result<v1::Point, BackupError> {
+        let mut first_at: Option<String> = None;
+        loop {
+            let result = self.run_mended(request, progress.clone()).await;
+            let is_denied = matches!(result, Err(BackupError::Denied { .. }));
+            if is_denied {
+                self.doubt_session();
+            }
+            if self.session.is_some() && (is_denied || result.is_ok()) {
+                self.tell_dispute().await;
+            }
+            match (&result, &first_at) {
+                (Err(BackupError::Denied { by, .. }), None) => first_at = Some(by.clone()),
+                // Or one that denies and then refuses all would have drawn the agent away for good.
+                (Err(_), Some(first)) if !is_denied => {
+                    self.client.turn_to(first);
+                    return result;
+                }
+                _ => return result,
+            }
+        }
     }
 
     /// One backup, once more where what was in the way is known to be gone.
@@ -578,6 +613,7 @@ impl Engine {
                 tracing::warn!(%error, "the agent asks where the fleet stands");
                 self.run_once(request, progress).await
             }
+            Err(error @ BackupError::Denied { .. }) => Err(error),
             Err(error) if error.code().is_retryable() && !request.full => {
                 // What a commit waited for in vain may be gone for ever: the fleet knows.
                 let known = self.ensure_session().await;

@@ -98,7 +98,7 @@ async fn fixed_key_values_are_taken_for_secrets_and_reported() {
         spool: temp.path().join("spool"),
         progress: Arc::new(NoProgress),
         bytes_total: 0,
-        secrets_apart: true,
+        secret_room: Some(SECRET_BYTES_MAX),
     };
     let output = tokio::task::spawn_blocking(move || seal(&input, vec![(source, entries)]));
     let output = output.await.unwrap().unwrap();

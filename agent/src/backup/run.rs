@@ -231,6 +231,7 @@ impl Run<'_> {
         let to_read: Vec<ToRead> = sources.iter().cloned().zip(entries).collect();
         let bytes_total =
             to_read.iter().flat_map(|(_, entries)| entries).map(|entry| entry.size).sum();
+        let kept = assemble::kept_secret_bytes(&surveys, previous.as_ref());
         let input = SealInput {
             format: self.session.format(),
             env: self.engine.env.clone(),
@@ -240,7 +241,7 @@ impl Run<'_> {
             spool: self.spool.join("config"),
             progress: self.progress.clone(),
             bytes_total,
-            secrets_apart: true,
+            secret_room: Some(seal::SECRET_BYTES_MAX.saturating_sub(kept)),
         };
         let mut output = self
             .engine

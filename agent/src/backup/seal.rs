@@ -35,8 +35,9 @@ const BATCHES_IN_FLIGHT: usize = 4;
 const READS_MAX: u8 = 3;
 /// No value under a vendor's fixed key is longer than this, sealed and written as text.
 const SEAM_BYTES: usize = 16 << 10;
-/// Secrets are held in memory and fetched with every restore.
-const SECRET_BYTES_MAX: u64 = 64 << 20;
+/// Of one point's secrets: they are held in memory and fetched with every restore. What is beyond goes padded into
+/// the config bundle.
+pub(crate) const SECRET_BYTES_MAX: u64 = 64 << 20;
 
 /// A source, and which of its entries are read.
 pub(crate) type ToRead = (Arc<dyn Source>, Vec<Entry>);
@@ -54,8 +55,9 @@ pub(crate) struct SealInput {
     pub(crate) progress: Arc<dyn Progress>,
     /// Bytes that are to be read, as listed.
     pub(crate) bytes_total: u64,
-    /// How secret content goes: into the key bundle, or padded into the config bundle.
-    pub(crate) secrets_apart: bool,
+    /// How many bytes of what is read the key bundle has room for. `None`: there is none, and secret content goes
+    /// padded into the config bundle.
+    pub(crate) secret_room: Option<u64>,
 }
 
 /// What sealing made.
@@ -118,6 +120,9 @@ struct Done {
     /// `None`: known, or sealed by another job.
     sealed: Option<SealedBlob>,
 }
+
+/// What becomes of one piece of a source.
+type Parts = [Option<(PieceData, Place)>; 2];
 
 type Batch = (u64, Result<Vec<Done>, bundle::SealError>);
 
@@ -217,22 +222,24 @@ impl<'scope, 'env> Line<'scope, 'env> {
     ) -> Result<Result<(), ReadError>, BackupError> {
         // Pieces that hold part of a value under a fixed key, which was seen only with its other part.
         let mut cut = BTreeSet::new();
+        let mut is_told = false;
         for reading in 1..=READS_MAX {
             let mut content = match source.read(entry) {
                 Ok(content) => content,
                 Err(error) => return Ok(Err(error)),
             };
             self.harvests[source_index].begin_reading(item, reading);
-            let mut piece = 0;
+            // The number of the source's piece, and of the item's: a secret may be cut once more.
+            let (mut piece, mut taken) = (0, 0);
             let (mut under_fixed_key, mut before) = (false, Zeroizing::default());
             let cut_before = cut.len();
+            let mut is_in_key_bundle = false;
             loop {
                 let data = match content.piece() {
                     Ok(Some(data)) => data,
                     Ok(None) => break,
                     Err(error) => return Ok(Err(error)),
                 };
-                let slot = Slot { source: source_index, item, piece, reading };
                 let fixed = match (&data, source.fixed_key()) {
                     (PieceData::Bytes(bytes), Some(vendor)) => {
                         let seam = seam(&mut before, bytes);
@@ -250,8 +257,18 @@ impl<'scope, 'env> Line<'scope, 'env> {
                     self.trouble(source_index, Trouble::FIXED_KEY, entry);
                 }
                 let place = if fixed { Place::KeyBundle } else { entry.place };
-                let taken = self.take(slot, data, place)?;
-                self.harvests[source_index].add(item, taken);
+                let is_hole = matches!(data, PieceData::Hole(_));
+                let (parts, is_beyond) = self.fit(data, place, is_in_key_bundle);
+                if is_beyond && !std::mem::replace(&mut is_told, true) {
+                    self.trouble(source_index, Trouble::KEYS_TOO_LARGE, entry);
+                }
+                is_in_key_bundle |= place == Place::KeyBundle && !is_hole;
+                for (data, place) in parts.into_iter().flatten() {
+                    let slot = Slot { source: source_index, item, piece: taken, reading };
+                    let part = self.take(slot, data, place)?;
+                    self.harvests[source_index].add(item, part);
+                    taken += 1;
+                }
                 piece += 1;
             }
             let end = match content.end() {
@@ -274,6 +291,24 @@ impl<'scope, 'env> Line<'scope, 'env> {
         Ok(Ok(()))
     }
 
+    /// Where a piece goes, and whether the key bundle lacks room for it. The first byte of such an item goes there all
+    /// the same: by a piece there everybody knows that it is secret, and shows nothing of it.
+    fn fit(&self, data: PieceData, place: Place, is_known: bool) -> (Parts, bool) {
+        let room = self.input.secret_room.filter(|_| place == Place::KeyBundle);
+        let lacks_room =
+            |more: usize| room.is_some_and(|room| self.secret_bytes + more as u64 > room);
+        match data {
+            PieceData::Bytes(bytes) if bytes.len() > 1 && lacks_room(bytes.len()) => {
+                let (first, rest) = bytes.split_at(usize::from(!is_known));
+                let part = |bytes: &[u8], place| {
+                    (!bytes.is_empty()).then(|| (PieceData::Bytes(bytes.to_vec().into()), place))
+                };
+                ([part(first, Place::KeyBundle), part(rest, Place::Secret)], true)
+            }
+            data => ([Some((data, place)), None], false),
+        }
+    }
+
     fn take(&mut self, slot: Slot, data: PieceData, place: Place) -> Result<Piece, BackupError> {
         let bytes = match data {
             PieceData::Hole(len) => {
@@ -284,11 +319,8 @@ impl<'scope, 'env> Line<'scope, 'env> {
         };
         self.event.bytes_done += bytes.len() as u64;
         let plain_len = plain_len(&bytes)?;
-        if place == Place::KeyBundle && self.input.secrets_apart {
+        if place == Place::KeyBundle && self.input.secret_room.is_some() {
             self.secret_bytes += bytes.len() as u64;
-            if self.secret_bytes > SECRET_BYTES_MAX {
-                return Err(BackupError::SecretsTooLarge { limit: SECRET_BYTES_MAX });
-            }
             let id = self.secrets.insert(&self.input.keyring, &bytes);
             return Ok(Piece::Blob { id, plain_len, location: Location::Key });
         }

@@ -40,7 +40,7 @@ impl Tables {
     /// With what an agent before this one noted. Where that cannot be read, or there was none that took notes, the
     /// newest point counts as made by what the tables say now: an upgrade makes no points.
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
-        let path = directory.join(FILE);
+        let path = crate::notes::place(directory, FILE, VERSION);
         let noted = std::fs::read(&path).ok();
         let noted = noted.and_then(|bytes| serde_json::from_slice::<Notes>(&bytes).ok());
         let noted = noted.filter(|notes| notes.version == VERSION).map(|notes| notes.sources);

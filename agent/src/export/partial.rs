@@ -9,10 +9,10 @@ use std::path::Path;
 
 use bundle::Expect;
 use bytes::Bytes;
-use proto_types::{BundleId, check_cluster_name};
+use proto_types::{BundleId, Code, check_cluster_name};
 use sha2::{Digest, Sha256};
 
-use super::reader::{Contents, Place, Section, TEXT_BYTES_MAX, foreign};
+use super::reader::{Contents, Place, Section, TEXT_BYTES_MAX, foreign, require_known};
 use super::{
     BLOCK_BYTES, Description, ExportError, FORMAT, POINT_NAME, SUMS_NAME, VERSION, bundle_name,
 };
@@ -39,6 +39,7 @@ pub(super) fn salvage(path: &Path) -> Result<(Contents, Damage), ExportError> {
     let io = |what| move |source| ExportError::Io { what, path: path.to_owned(), source };
     let file = File::open(path).map_err(io("open"))?;
     let file_bytes = file.metadata().map_err(io("read"))?.len();
+    require_known(path, &file, file_bytes)?;
     let text = stretch(&file, BLOCK_BYTES, TEXT_BYTES_MAX.min(file_bytes));
     let (description, text_bytes) = describe(&file, file_bytes, text).ok_or_else(|| {
         if let Some(what) = foreign(&file) {
@@ -63,8 +64,16 @@ pub(super) fn salvage(path: &Path) -> Result<(Contents, Damage), ExportError> {
     for (id, place) in contents.bundles() {
         let section = Section { file: contents.file(), offset: place.offset, left: place.bytes };
         let expect = Expect::anything().with_id(*id);
-        if bundle::verify_file(BufReader::with_capacity(1 << 20, section), &expect).is_ok() {
-            continue;
+        match bundle::verify_file(BufReader::with_capacity(1 << 20, section), &expect) {
+            Ok(_) => continue,
+            Err(source) if source.code() == Code::UnsupportedVersion && contents.is_whole(*id) => {
+                return Err(ExportError::Bundle {
+                    path: path.to_owned(),
+                    id: *id,
+                    source: source.into(),
+                });
+            }
+            Err(_) => {}
         }
         let mut bytes = match place.bytes {
             small if small <= BIT_BYTES_MAX as u64 => stretch(contents.file(), place.offset, small),
@@ -86,7 +95,7 @@ pub(super) fn salvage(path: &Path) -> Result<(Contents, Damage), ExportError> {
 }
 
 /// As much of a stretch as the disk gives.
-fn stretch(file: &File, offset: u64, bytes: u64) -> Vec<u8> {
+pub(super) fn stretch(file: &File, offset: u64, bytes: u64) -> Vec<u8> {
     let mut found = vec![0; usize::try_from(bytes).unwrap_or_default()];
     let mut length = 0;
     while length < found.len() {
@@ -131,7 +140,7 @@ fn describe(file: &File, file_bytes: u64, mut text: Vec<u8>) -> Option<(Descript
 }
 
 /// The sum of the description, from the end of the file.
-fn sum_of_description(file: &File, file_bytes: u64) -> Option<[u8; 32]> {
+pub(super) fn sum_of_description(file: &File, file_bytes: u64) -> Option<[u8; 32]> {
     let from = file_bytes.saturating_sub(TEXT_BYTES_MAX);
     let end = stretch(file, from, file_bytes - from);
     let line = format!("  {POINT_NAME}\n");

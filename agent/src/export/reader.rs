@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use proto::env::{BoxFuture, Env};
-use proto_types::{BundleId, check_cluster_name};
+use proto_types::{BundleId, Code, check_cluster_name};
 use sha2::{Digest, Sha256};
 
 use super::partial::{self, Damage};
@@ -74,6 +74,8 @@ impl Contents {
         let io = |what| move |source| ExportError::Io { what, path: path.to_owned(), source };
         let file = File::open(path).map_err(io("open"))?;
         let file_bytes = file.metadata().map_err(io("read"))?.len();
+        // First: a newer one may hold anything else.
+        require_known(path, &file, file_bytes)?;
         let places = Places::find(path, &file, file_bytes)?;
         let text = read_text(path, &file, POINT_NAME, places.point)?;
         let stranger = |what| ExportError::NotAnExport { path: path.to_owned(), what };
@@ -82,14 +84,14 @@ impl Contents {
         if head.format != FORMAT {
             return Err(stranger("its point.json is not ours"));
         }
-        if head.version != VERSION {
-            return Err(ExportError::Version { path: path.to_owned(), found: head.version });
-        }
         let damaged = |what| ExportError::Damaged {
             path: path.to_owned(),
             entry: POINT_NAME.to_owned(),
             what,
         };
+        if head.version != VERSION {
+            return Err(damaged("names a version that it was not written in"));
+        }
         let description: Description =
             serde_json::from_slice(&text).map_err(|_| damaged("cannot be read"))?;
         // It becomes part of file names, and nobody signed it.
@@ -114,10 +116,28 @@ impl Contents {
             // that are whole is it said whose they are.
             let reader = io::BufReader::with_capacity(1 << 20, section);
             let expect = Expect::anything().with_id(*id);
-            let verified = bundle::verify_file(reader, &expect).map_err(failed)?;
+            let verified = match bundle::verify_file(reader, &expect) {
+                Err(error) if error.code() == Code::UnsupportedVersion && !self.is_whole(*id) => {
+                    return Err(
+                        self.damaged(&bundle_name(*id), "holds other bytes than its name says")
+                    );
+                }
+                verified => verified.map_err(failed)?,
+            };
             Expect::of(info.fleet, info.cluster).check(&verified.header).map_err(failed)?;
         }
         Ok(())
+    }
+
+    /// Whether a bundle has the bytes of its name, in whatever format.
+    pub(super) fn is_whole(&self, id: BundleId) -> bool {
+        let Some(place) = self.bundles.get(&id) else { return false };
+        let mut section = Section { file: &self.file, offset: place.offset, left: place.bytes };
+        let (mut hash, mut piece) = (Sha256::new(), vec![0; 64 << 10]);
+        while let Ok(length @ 1..) = section.read(&mut piece) {
+            hash.update(&piece[..length]);
+        }
+        hash.finalize()[..] == id.as_bytes()[..]
     }
 
     /// Whether description, names and sums belong together. First, so that a damaged description
@@ -160,6 +180,23 @@ impl Contents {
 struct Head {
     format: String,
     version: u32,
+}
+
+/// Refuses a file whose first entry says that it is of a newer version, unless its sum says that it is damaged.
+pub(super) fn require_known(path: &Path, file: &File, file_bytes: u64) -> Result<(), ExportError> {
+    let header = partial::stretch(file, 0, BLOCK_BYTES);
+    let header = header.first_chunk::<{ BLOCK_BYTES as usize }>();
+    let bytes = header.and_then(|header| tar::Header::from_byte_slice(header).entry_size().ok());
+    let text = partial::stretch(file, BLOCK_BYTES, bytes.unwrap_or(0).min(TEXT_BYTES_MAX));
+    let head = serde_json::from_slice::<Head>(&text).ok();
+    let Some(head) = head.filter(|head| head.format == FORMAT && head.version > VERSION) else {
+        return Ok(());
+    };
+    let sum = partial::sum_of_description(file, file_bytes);
+    match sum.is_none_or(|sum| sum[..] == Sha256::digest(&text)[..]) {
+        true => Err(ExportError::Version { path: path.to_owned(), found: head.version }),
+        false => Ok(()),
+    }
 }
 
 /// How one can tell any other file.

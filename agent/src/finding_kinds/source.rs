@@ -32,6 +32,10 @@ proto_types::finding_kinds! {
     FIXED_KEY = "source-fixed-key", Critical, ByPerson,
         "upgrade the vendor's product to a version with a key of its own, let it seal its data anew, then `strongroom \
          finding clear`; change what was sealed so, if others could read it";
+    /// The keys of a cluster are more than the 64 MiB that a key bundle takes. What is beyond is sealed and padded in the
+    /// config bundle, and comes back as all else. It is read anew with every backup.
+    KEYS_TOO_LARGE = "source-keys-too-large", Warning, ByItself,
+        "narrow `keys` in agent.toml to what opens other data; skipped.txt in the agent's state_dir names what has no room";
     /// A source has nothing left, or lost most of what it had: more than half, and five items at least. Or
     /// none of its few files is left, and there is less instead. An unmounted volume looks like that. The
     /// last full point is held.

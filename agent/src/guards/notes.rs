@@ -1,5 +1,5 @@
 //! What guards remember while the agent does not run: a small file beside its keys. One that is lost
-//! costs little: the newest point says most of it again.
+//! costs little: points and findings say most of it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -42,7 +42,7 @@ pub(super) struct Notes {
 
 impl Notes {
     pub(super) async fn load(env: &Env, directory: &Path) -> Self {
-        let path = directory.join(FILE);
+        let path = crate::notes::place(directory, FILE, VERSION);
         let file = path.clone();
         let read = env.blocking("read notes of guards", move || std::fs::read(file)).await;
         let known = match read.map(|read| read.map(|bytes| serde_json::from_slice::<Known>(&bytes)))

@@ -62,6 +62,16 @@ impl<'a> Reader<'a> {
         Self { others: Some((openers, heads)), ..Self::of(through) }
     }
 
+    /// Whether any point that was read so far is signed by a key that an operator here has replaced.
+    #[must_use]
+    pub fn has_met_replaced_signer(&self) -> bool {
+        let cluster = self.through.info().cluster;
+        let known = self.others.as_ref().and_then(|(_, heads)| heads.cluster(cluster));
+        let is_replaced =
+            |(_, keys): &(BundleId, Keys)| known.is_some_and(|it| it.has_replaced(&keys.signer));
+        self.known(|all| all.iter().any(is_replaced))
+    }
+
     fn known<T>(&self, look: impl FnOnce(&mut Vec<(BundleId, Keys)>) -> T) -> T {
         look(&mut self.keys.lock().unwrap_or_else(PoisonError::into_inner))
     }

@@ -97,7 +97,7 @@ impl SafetyFile {
             spool: spool.into(),
             progress: progress.clone(),
             bytes_total: 0,
-            secrets_apart: false,
+            secret_room: None,
         };
         Ok(Self { input, info, keys, wraps, out })
     }

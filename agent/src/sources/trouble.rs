@@ -116,6 +116,16 @@ impl Trouble {
         unproved: None,
         is_there: false,
     });
+    /// It is a key, and the key bundle has no room for it.
+    pub const KEYS_TOO_LARGE: Self = Self::new(&Details {
+        finding: &finding::KEYS_TOO_LARGE,
+        words: [
+            "key has no room in the key bundle: it is backed up in the config bundle",
+            "keys have no room in the key bundle: they are backed up in the config bundle",
+        ],
+        unproved: None,
+        is_there: false,
+    });
     /// A pattern of the config that says what to take, or names a key, and matches nothing.
     pub const PATTERN_UNMATCHED: Self = Self::new(&Details {
         finding: &finding::PATTERN_UNMATCHED,
@@ -138,7 +148,7 @@ impl Trouble {
     });
 
     /// Those that any source may have.
-    const COMMON: [Self; 10] = [
+    const COMMON: [Self; 11] = [
         Self::OUT_OF_REACH,
         Self::NOT_READY,
         Self::TOKEN_REFUSED,
@@ -147,6 +157,7 @@ impl Trouble {
         Self::INCOMPLETE,
         Self::CHANGED_WHILE_READ,
         Self::FIXED_KEY,
+        Self::KEYS_TOO_LARGE,
         Self::PATTERN_UNMATCHED,
         Self::PATTERN_UNUSED,
     ];

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use bundle::Kek;
-use proto_types::Code;
 
 use super::{Found, Place};
 use crate::home::{HomeError, load_kek, move_durably, sync_directory, write_new};
@@ -61,9 +60,7 @@ fn read(path: &Path) -> Result<Found, HomeError> {
         Ok(kek) => Ok(Found::There(kek)),
         Err(HomeError::KeyMissing { .. }) => Ok(Found::Missing),
         // Another key, or one of a newer program, was put there by mistake: nothing is lost yet.
-        Err(HomeError::Key { source, .. }) if source.code() != Code::WrongKey => {
-            Ok(Found::Unusable)
-        }
+        Err(HomeError::Key { source, .. }) if !source.is_of_another() => Ok(Found::Unusable),
         Err(error) => Err(error),
     }
 }

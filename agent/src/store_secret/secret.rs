@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bundle::Kek;
 use k8s_openapi::ByteString;
-use proto_types::{Code, file_text};
+use proto_types::file_text;
 use tokio::runtime::Handle;
 use zeroize::Zeroizing;
 
@@ -34,7 +34,7 @@ fn found(data: &SecretData, key: &str) -> Result<Found, HomeError> {
     match Kek::from_text(&text) {
         Ok(kek) => Ok(Found::There(kek)),
         // Another key, or one of a newer program, was put there by mistake: nothing is lost yet.
-        Err(source) if source.code() == Code::WrongKey => {
+        Err(source) if source.is_of_another() => {
             Err(HomeError::Key { path: PathBuf::from(key), source })
         }
         Err(_) => Ok(Found::Unusable),

@@ -199,7 +199,7 @@ pub(crate) fn refuse<T>(code: Code, message: &str) -> Result<T, Status> {
 }
 
 impl State {
-    fn cluster(&self) -> v1::Cluster {
+    pub(super) fn cluster(&self) -> v1::Cluster {
         let head = self.points.last();
         v1::Cluster {
             cluster_id: Bytes::copy_from_slice(CLUSTER.as_bytes()),

@@ -27,7 +27,9 @@ impl Keys for Node {
         &self,
         _: Request<v1::GetKeyStatusRequest>,
     ) -> Result<Response<v1::GetKeyStatusResponse>, Status> {
-        refuse(Code::Internal, "not asked in these tests")
+        let cluster = Some(self.state.lock().unwrap().cluster());
+        let clusters = vec![v1::ClusterKeys { cluster, ..Default::default() }];
+        Ok(Response::new(v1::GetKeyStatusResponse { clusters, ..Default::default() }))
     }
 
     async fn rotate_recovery(

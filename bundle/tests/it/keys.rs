@@ -43,6 +43,16 @@ fn key_files_round_trip() {
 }
 
 #[test]
+fn key_files_of_a_newer_version_are_told_from_those_with_a_damaged_digit() {
+    for (name, text, reread) in kinds() {
+        let digit = text.replace("-v1\n", "-v9\n");
+        assert_eq!(reread(&digit).unwrap_err().code(), Code::Damaged, "{name}");
+        let newer = digit.replace("checksum ", "more 00\nchecksum ");
+        assert_eq!(reread(&newer).unwrap_err().code(), Code::UnsupportedVersion, "{name}");
+    }
+}
+
+#[test]
 fn key_files_missing_short_damaged_and_mistaken_differ() {
     let all = kinds();
     for (name, text, reread) in &all {

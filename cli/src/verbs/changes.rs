@@ -187,7 +187,8 @@ impl Question<'_> {
         let roots = past.opened.manifest().items.iter().filter(|item| item.key.path.is_empty());
         let roots = roots.filter(|root| root.kind == ItemKind::Record && (self.wanted)(root));
         let servers = roots.map(|root| root.key.source.clone()).collect();
-        let is_origin_proven = past.opened.origin() == Origin::Proven;
+        let is_origin_proven =
+            past.opened.origin() == Origin::Proven && !reader.has_met_replaced_signer();
         let (newest, removed) = (past.points[0].committed_ms, Vec::new());
         Ok(Answer { timeline, told, newest, unread, removed, is_origin_proven, has_any, servers })
     }

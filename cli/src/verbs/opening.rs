@@ -386,8 +386,11 @@ impl Found {
 /// What can be believed of a point that was opened.
 #[derive(Debug, Serialize)]
 pub(crate) struct TrustView {
-    /// `proven`, or `unproven` when nobody pinned the cluster's signing key here.
+    /// `proven`, or `unproven` when its signer is not pinned here, or no more.
     origin: &'static str,
+    /// Whether an operator here has put another key in the place of its signer.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    signer_replaced: bool,
     /// Fingerprint of the key that signed it, to compare.
     signer: String,
     /// `proven`, `unproven`, or none when not the newest point was asked for.
@@ -409,6 +412,7 @@ impl TrustView {
                 Origin::Proven => "proven",
                 Origin::Unproven(_) => "unproven",
             },
+            signer_replaced: opened.is_signer_replaced(),
             signer: opened.signer().fingerprint().to_string(),
             freshness: opened.freshness().map(|freshness| match freshness {
                 Freshness::Proven => "proven",
@@ -429,7 +433,13 @@ impl TrustView {
                 "an older point, as asked: the newest that was seen here is @{newest}"
             ));
         }
-        if self.origin == "unproven" {
+        if self.signer_replaced {
+            screen.note(&format!(
+                "origin: unproven. It is signed by {}, a key of this cluster that was replaced: so are the \
+                 points of before, and whatever somebody made who found that key",
+                self.signer
+            ));
+        } else if self.origin == "unproven" {
             screen.note(&format!(
                 "origin: unproven. No signing key of this cluster is pinned here (`strongroom \
                  cluster pin`); compare the signer's fingerprint: {}",

@@ -9,6 +9,7 @@ mod missing;
 mod neuvector;
 mod newest;
 mod point;
+mod proved;
 mod server;
 pub(crate) mod targets;
 mod vault;
@@ -32,6 +33,7 @@ use self::missing::{check_source, dangling, explained, idle, unmet};
 use self::neuvector::NeuVectorArgs;
 pub(crate) use self::point::not_proved;
 use self::point::{asked_at, describe_point, find};
+use self::proved::{Before, Proved};
 use self::vault::VaultArgs;
 use super::opening::{KeyArgs, PointKey, TrustView, require_whole};
 use crate::context::Context;
@@ -169,6 +171,9 @@ struct RestoreView<'a> {
     trust: TrustView,
     /// Sources that the signed manifest does not call proved.
     not_proved: Vec<ProofInfo>,
+    /// Where one of them is restored: the newest point before in which all that is restored is proved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    newest_proved: Option<Proved>,
     /// Options that nothing in the point matches.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unmet: Vec<String>,
@@ -244,9 +249,16 @@ impl Way<'_> {
         later::give(self, opened, &mut plan, later).await?;
         let unmet = unmet(opened, &request.choice, screen);
         let dangling = dangling(&plan, screen);
+        let before = match arguments.from {
+            Some(_) => None,
+            None => Before::of(opened, plan.sources(), context).await,
+        };
+        let advice = before.as_ref().map(|before| before.advice(context));
         if !screen.is_json() {
+            let advice = advice.as_ref().map(|advice| format!("  {advice}\n")).unwrap_or_default();
             let plans = plan.parts().map(|part| plan_lines(part, arguments.dry_run));
-            screen.text(&(describe_point(opened, context) + &plans.collect::<String>()))?;
+            screen
+                .text(&(describe_point(opened, context) + &advice + &plans.collect::<String>()))?;
         }
         let looks_only = arguments.dry_run || arguments.diff;
         let asked = Asked { looks_only, on_conflict: request.on_conflict };
@@ -264,6 +276,7 @@ impl Way<'_> {
             changed: !looks_only && !totals.changes_nothing(),
             trust,
             not_proved: not_proved(opened),
+            newest_proved: before.as_ref().and_then(Before::proved),
             unmet,
             dangling,
             targets: TargetsView::of(&plan, &told, asked, arguments.to.is_some()),
@@ -278,7 +291,7 @@ impl Way<'_> {
         }
         verdict::check(&told)?;
         if request.choice.is_whole() {
-            verdict::require_proved(opened, plan.sources())?;
+            verdict::require_proved(opened, plan.sources(), advice)?;
         }
         Ok(Ending::Done)
     }

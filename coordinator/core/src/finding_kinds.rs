@@ -87,6 +87,11 @@ proto_types::finding_kinds! {
     COORDINATOR_SILENT = "coordinator-silent", Warning, ByItself,
         "look whether it runs (`systemctl status strongroom-coordinator` on its host) and the others reach its address, and \
          into its log; if its host is gone for good, let another join: docs/operations/one-disk-lost.md";
+    /// A coordinator started with less than it had acknowledged, as after a snapshot of its disk was put back. Nobody
+    /// who knew answered it then. It is brought up to date. Had a majority been set back, points would be lost.
+    DISK_SET_BACK = "disk-set-back", Warning, ByPerson,
+        "find out who put the disk back, and see with `strongroom backup list` that the newest points are there; next time \
+         let it join as a new node (docs/operations/one-disk-lost.md); then `strongroom finding clear`";
     /// Fewer than three coordinators vote. When one of them is lost, nothing is backed up or restored
     /// through the fleet.
     FEW_VOTERS = "few-voters", Warning, ByItself,

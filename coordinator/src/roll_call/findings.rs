@@ -39,6 +39,13 @@ pub(super) fn silent(topic: &Topic, node: NodeId, member: &Member, away_ms: u64)
     ))
 }
 
+pub(super) fn set_back(topic: &Topic, node: NodeId, began: u64, had: u64) -> RaiseFinding {
+    topic.raise(format!(
+        "node {node} started with a log that ended at entry {began}, and had acknowledged entry {had} before: its \
+         data directory was set back to an older state. The leader brings it up to date"
+    ))
+}
+
 pub(super) fn slow(topic: &Topic, node: NodeId, voters: &BTreeMap<NodeId, Voter>) -> RaiseFinding {
     let syncs = voters.get(&node).map(|voter| voter.syncs).unwrap_or_default();
     topic.raise(format!(

@@ -4,14 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coordinator_core::finding_kinds::{CLOCK_BEHIND, CLOCK_SKEWED, COORDINATOR_SILENT, DISK_SLOW};
+use coordinator_core::finding_kinds::{
+    CLOCK_BEHIND, CLOCK_SKEWED, COORDINATOR_SILENT, DISK_SET_BACK, DISK_SLOW,
+};
 use coordinator_core::{Command, Freeze, FreezeTime, RaiseFinding, RaiseLevel, Topic};
 use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::{Code, Level, NodeId};
+use storage::acknowledged::Mark;
 
 use super::away::{Away, Word};
-use super::findings::{behind, silent, skewed, slow};
+use super::findings::{behind, set_back, silent, skewed, slow};
 use super::hot::{self, Voter};
 use super::lasting::Lasting;
 use super::log_clock::{self, Known, Verdict};
@@ -101,6 +104,11 @@ impl Caller<'_> {
         }
         let known = self.raft.membership().members;
         let members: BTreeSet<NodeId> = known.keys().copied().collect();
+        // Before they are asked: what is known now is not of a later start than the one that answers.
+        let before = |node: &NodeId| {
+            (*node, self.raft.roll().marks().of(*node), self.raft.acknowledged_by(*node))
+        };
+        let before: Vec<_> = members.iter().map(before).collect();
         let silent = self.ask(&members).await;
         self.tell_who_is_away(&known, &silent);
         let view = self.raft.local();
@@ -111,6 +119,7 @@ impl Caller<'_> {
         // Each may fail when leadership ends meanwhile: the next leader does it.
         for acted in [
             self.level(&view, &members).await,
+            self.marks(&view, &before, &silent).await,
             self.time(&view, verdict).await,
             self.skews(&view).await,
             self.disks(&view).await,
@@ -130,11 +139,13 @@ impl Caller<'_> {
             log_time_ms: known.map_or(0, |known| known.time.as_millis()),
             log_time_as_of_index: known.map_or(0, |known| known.as_of.get()),
             brief: true,
+            acknowledged: roll.marks().tell(members.iter().copied()),
         };
         let others = members.iter().filter(|node| **node != self.raft.this());
         let asked = others.filter_map(|node| Some((*node, self.peers.get(*node)?))).map(
             async |(node, mut peer)| {
-                let answer = tokio::time::timeout(DEADLINE, peer.get_node_status(request)).await;
+                let answer =
+                    tokio::time::timeout(DEADLINE, peer.get_node_status(request.clone())).await;
                 let at_ms = self.env.clock.elapsed_millis();
                 let answer = match answer {
                     Ok(Ok(status)) => Ok(Answer::of(&status.into_inner(), at_ms)),
@@ -185,6 +196,28 @@ impl Caller<'_> {
                 None => {}
             }
         }
+    }
+
+    /// Notes what each has acknowledged, and tells people of one that started without it: nobody who knew answered it then.
+    async fn marks(
+        &self,
+        view: &Published,
+        before: &[(NodeId, Mark, u64)],
+        silent: &BTreeMap<NodeId, String>,
+    ) -> Result<(), ApiError> {
+        let roll = self.raft.roll();
+        for &(node, mark, log_index) in
+            before.iter().filter(|(node, ..)| !silent.contains_key(node))
+        {
+            let Some(start) = roll.heard().get(&node).map(|answer| answer.start) else { continue };
+            if start.is_behind(mark) && view.state.fleet().is_some() {
+                let topic = Topic::of_node(&DISK_SET_BACK, node);
+                let finding = set_back(&topic, node, start.log_index, mark.log_index);
+                self.settle(view, &topic, Some(finding)).await?;
+            }
+            roll.marks().note(node, Mark { start_id: start.id, log_index });
+        }
+        Ok(())
     }
 
     /// Tells people of coordinators that have not answered for long.

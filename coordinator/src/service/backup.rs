@@ -300,8 +300,10 @@ impl BackupService {
                     format!("the bytes sent as bundle {} have the digest {}", id, found.short()),
                 ));
             }
-            let signed = SignedHeader::from_tail(file, file.len() as u64).map_err(|error| {
-                convert::invalid(format!("bundle {} has no valid header: {error}", id.short()))
+            let signed = SignedHeader::of_file(file).map_err(|error| {
+                let code =
+                    if error.is_newer() { Code::UnsupportedVersion } else { Code::InvalidArgument };
+                ApiError::new(code, format!("bundle {} has no valid header: {error}", id.short()))
             })?;
             added.push(AddedBundle {
                 id,
@@ -512,7 +514,8 @@ impl BackupService {
             ));
         }
         let standing = view.state.findings_of(Scope::Cluster(cluster)).filter(|_| message.ask);
-        let standing = standing.map(|(key, _)| v1::Finding {
+        let standing = standing.map(|(key, finding)| v1::Finding {
+            since_ms: finding.since.as_millis(),
             kind: key.kind.clone(),
             subject: key.subject.clone(),
             ..v1::Finding::default()

@@ -277,7 +277,8 @@ impl Peer for PeerService {
         let mut status = self.0.own_status().await?;
         let view = self.0.raft.local();
         status.removed_caller = view.state.was_removed(caller);
-        status.caller_log_index = self.0.raft.acknowledged_by(caller);
+        let marked = self.0.raft.roll().marks().of(caller).log_index;
+        status.caller_log_index = self.0.raft.acknowledged_by(caller).max(marked);
         // A node that joined later names in its config whom it can ask, not who was there first.
         let is_first = !self.0.config.join && self.0.config.members.contains_key(&caller);
         status.knows_caller = view.state.has_taken_part(caller, &view.voters, is_first);

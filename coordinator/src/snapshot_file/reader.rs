@@ -290,16 +290,23 @@ impl Check {
         Ok(())
     }
 
-    fn decoded(&mut self) -> Result<(), SnapshotFileError> {
-        let Some(decoding) = self.decoding.take() else { return Ok(()) };
+    /// Takes over the state; or says what of it is not known here.
+    fn decoded(&mut self) -> Result<Option<codec::DecodeError>, SnapshotFileError> {
+        let Some(decoding) = self.decoding.take() else { return Ok(None) };
         let decoded = decoding.join().map_err(|_| damaged(STATE, "is more than can be read"))?;
-        let (state, rest) =
-            decoded.map_err(|error| damaged(STATE, format!("cannot be read: {error}")))?;
+        let (state, rest) = match decoded {
+            Ok(decoded) => decoded,
+            // Damage may look like that: the sums tell.
+            Err(error) if error.code() == proto_types::Code::UnsupportedVersion => {
+                return Ok(Some(error));
+            }
+            Err(error) => return Err(damaged(STATE, format!("cannot be read: {error}"))),
+        };
         if rest > 0 {
             return Err(damaged(STATE, "goes on behind its end"));
         }
         self.state = Some(state);
-        Ok(())
+        Ok(None)
     }
 
     fn audit(&mut self, name: &str, entry: &mut dyn Read) -> Result<(), SnapshotFileError> {
@@ -336,10 +343,13 @@ impl Check {
 
     fn check_sums(&mut self, entry: &mut dyn Read) -> Result<(), SnapshotFileError> {
         // Its error says more than that of a sum.
-        self.decoded()?;
+        let unknown = self.decoded()?;
         let limit = self.sums.text().len() as u64;
         if text(SUMS, entry, limit)? != self.sums.text().as_bytes() {
             return Err(damaged(SUMS, "does not fit the entries before it"));
+        }
+        if let Some(unknown) = unknown {
+            return Err(SnapshotFileError::Newer(unknown));
         }
         self.sums_seen = true;
         Ok(())

@@ -83,6 +83,23 @@ fn refused(made: &Made) -> SnapshotFileError {
 }
 
 #[test]
+fn snapshot_file_with_the_state_of_a_newer_program_is_no_damaged_one() {
+    let mut made = Made::good();
+    made.entries[1].1[codec::STATE_MAGIC.len()] = 9;
+    let error = refused(&Made::of(made.entries.clone()));
+    assert_eq!((error.code(), error.is_damage()), (Code::UnsupportedVersion, false), "{error}");
+    // Unless its sums are of other bytes.
+    let mut writer = Writer::new(Vec::new()).unwrap();
+    for (name, bytes) in &made.entries {
+        writer.entry(name, bytes.len() as u64).unwrap();
+        writer.data(bytes).unwrap();
+    }
+    writer.flush().unwrap();
+    let file = writer.finish(&sums(&Made::good().entries), &made.seal).unwrap();
+    assert!(inspect(&file[..]).unwrap_err().is_damage());
+}
+
+#[test]
 fn snapshot_file_is_read_back() {
     let found = inspect(&Made::good().file()[..]).unwrap();
     assert_eq!(found.summary.meta, meta());

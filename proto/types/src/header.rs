@@ -221,6 +221,14 @@ pub enum HeaderError {
     BodyMismatch,
 }
 
+impl HeaderError {
+    /// Whether the bytes say that they are of a newer program.
+    #[must_use]
+    pub const fn is_newer(&self) -> bool {
+        matches!(self, Self::UnsupportedVersion { found: 1.. } | Self::UnsupportedSuite { .. })
+    }
+}
+
 /// What an Ed25519 signature of a header covers.
 #[must_use]
 pub fn header_signing_input(header: &[u8]) -> Vec<u8> {
@@ -379,6 +387,15 @@ impl SignedHeader {
             return Err(HeaderError::Field { field: "body_bytes" });
         }
         Ok(signed)
+    }
+
+    /// Reads the trailer of a whole file. Where it has none that is known here, its lead says whether it is newer.
+    ///
+    /// # Errors
+    /// As [`Self::from_tail`].
+    pub fn of_file(file: &[u8]) -> Result<Self, HeaderError> {
+        let newer = || BundleKind::from_lead(file).err().filter(HeaderError::is_newer);
+        Self::from_tail(file, file.len() as u64).map_err(|error| newer().unwrap_or(error))
     }
 
     /// The whole trailer of a file.

@@ -86,6 +86,16 @@ fn invariant_b3_a_copy_cut_short_is_noticed() {
 }
 
 #[test]
+fn bundles_of_a_newer_format_are_whole_and_called_newer() {
+    let store = on_sim(&SimDisk::new());
+    let content = [&proto_types::LEAD_MAGIC[..], &[99, 0], &[7; 500]].concat();
+    let id = BundleId::of(&content);
+    store.put(&id, &content).unwrap();
+    store.verify(&id).unwrap();
+    assert_eq!(store.header(&id).unwrap_err().code(), proto_types::Code::UnsupportedVersion);
+}
+
+#[test]
 fn bundles_header_is_read_from_the_end_of_the_file() {
     use proto_types::{
         BundleFormat, BundleKind, ClearHeader, ClusterId, Epoch, Generation, KeyFingerprint,

@@ -30,11 +30,12 @@ pub enum Action {
 
 /// Every step that a coordinator's files go through. One that is not here has no crash test: the
 /// suites compare this list with what they see.
-pub const ALL: [&str; 79] = [
+pub const ALL: [&str; 82] = [
     "create HOME.tmp",
     "create audit segment.tmp",
     "create bundle",
     "create marker",
+    "create marks",
     "create next segment",
     "create pending names",
     "create put bundle",
@@ -55,6 +56,7 @@ pub const ALL: [&str; 79] = [
     "remove audit segment.tmp",
     "remove bundle",
     "remove damaged snapshot",
+    "remove marks",
     "remove next segment",
     "remove put bundle",
     "remove quarantined bundle",
@@ -101,6 +103,7 @@ pub const ALL: [&str; 79] = [
     "write audit segment.tmp",
     "write bundle",
     "write marker",
+    "write marks",
     "write next segment",
     "write pending names",
     "write put bundle",
@@ -169,6 +172,7 @@ pub fn kind(path: &Path) -> String {
         ("partial", "aside") => "bundle aside",
         ("bundles", "") if name == "PENDING" => "pending names",
         (_, "") if name.starts_with(super::reserved::PIECE) => "reserve",
+        (_, "") if name == "ACKNOWLEDGED" => "marks",
         (_, "") if name == "SPACE" => "space samples",
         ("quarantine", "") if is_hex(name, 64) => "quarantined bundle",
         (_, "") if is_hex(name, 64) => "bundle",

@@ -94,8 +94,13 @@ pub(super) fn verify(
     if found != fleet {
         return Err(SnapshotError::WrongFleet { path: path.to_owned(), found });
     }
-    let meta = raft_codec::decode_snapshot_meta(meta)
-        .map_err(|source| SnapshotError::Meta { path: path.to_owned(), source })?;
+    let meta = raft_codec::decode_snapshot_meta(meta).map_err(|source| match source {
+        // Its checksum fits: it is no damage, and is not put aside.
+        raft_codec::CodecError::UnsupportedVersion { found, .. } => {
+            SnapshotError::UnsupportedVersion { path: path.to_owned(), found: found.into() }
+        }
+        source => SnapshotError::Meta { path: path.to_owned(), source },
+    })?;
 
     let trailer_at = length - TRAILER_BYTES as u64;
     let mut found = [0; TRAILER_BYTES];

@@ -13,3 +13,21 @@ fn snapshots_bytes_of_version_1_are_frozen() {
         "0010000000000000090909090909090909090909090909090909090909090909090909090909090900000000e69108475352534e4150454e"
     );
 }
+
+/// What is damaged is put aside at a start.
+#[test]
+fn snapshots_whose_meta_is_of_a_newer_program_are_not_damaged() {
+    use crate::disk::Disk;
+    let fleet = FleetId::from_bytes([7; 16]);
+    let mut bytes = header(&SnapshotMeta::default(), fleet);
+    bytes.truncate(bytes.len() - CHECKSUM_BYTES);
+    bytes[HEADER_FIXED_BYTES] += 1;
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    bytes.extend(trailer(0, SnapshotDigest(Sha256::digest([]))));
+    let (disk, path) = (crate::disk::sim::SimDisk::new(), Path::new("/d/snapshot"));
+    disk.create_dir_all(Path::new("/d")).unwrap();
+    let file = disk.create(path).unwrap();
+    file.write_at(0, &bytes).unwrap();
+    let error = verify(&*file, path, fleet).err().unwrap();
+    assert!(matches!(error, SnapshotError::UnsupportedVersion { found: 2, .. }), "{error}");
+}

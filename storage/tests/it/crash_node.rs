@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use openraft::storage::RaftLogStorage;
 use proto_types::LogTime;
+use storage::acknowledged::{Mark, read_marks, write_marks};
 use storage::disk::ReservedDisk;
 use storage::disk::sim::SimDisk;
 use storage::home::DataDir;
@@ -54,7 +55,7 @@ fn cover(log: &mut RaftLogStore, snapshots: &SnapshotStore, index: u64) -> Resul
     wait(log.purge(log_id(1, 1, index))).map_err(|e| words(&e))
 }
 
-/// What is kept beside them for a full disk, and known of how it fills. A power cut may take any of it.
+/// What is kept beside them for a full disk, and known of how it fills and of the others. A power cut may take any of it.
 fn keep_room(disk: &SimDisk, dir: &DataDir) -> std::io::Result<()> {
     let room = ReservedDisk::new(Arc::new(disk.clone()), dir.path(), 64);
     room.hold(0)?;
@@ -64,6 +65,8 @@ fn keep_room(disk: &SimDisk, dir: &DataDir) -> std::io::Result<()> {
     let at = LogTime::from_millis(1);
     let sample = SpaceSample { at, free_bytes: 9, free_files: None };
     write_samples(&room, dir.path(), &[sample])?;
+    write_marks(&room, dir.path(), &[(proto_types::NodeId::new(2), Mark::default())].into())?;
+    read_marks(&room, dir.path())?;
     read_samples(&room, dir.path()).map(drop)
 }
 

@@ -1,6 +1,7 @@
 //! Controllers that a policy names: Deployments and StatefulSets whose objects a cluster cannot do
 //! without. Whether one runs, whether it came back without its objects, and how well it would
-//! survive is decided here by pure rules; `follow`, `lease` and `restoring` talk to the API server.
+//! survive is decided here by pure rules; `follow`, `lease` and `restoring` talk to the API server,
+//! `recall` to the fleet.
 
 pub(crate) mod config;
 mod follow;
@@ -9,6 +10,7 @@ mod holding;
 pub(crate) mod lease;
 pub(crate) mod own;
 pub(crate) mod posture;
+mod recall;
 mod restoring;
 pub(crate) mod standing;
 pub(crate) mod told;

@@ -17,6 +17,11 @@ proto_types::finding_kinds! {
     CONTROLLER_EMPTY = "controller-empty", Critical, ByItself,
         "`strongroom restore --to-kubernetes --point` with that point brings them back; auto_restore = \"on_empty\" lets the \
          agent do it";
+    /// A watched controller lacks objects that it had in the last seven days, and the agent has no notes of why. It began
+    /// on an empty volume. Somebody may have taken them away, so it restores nothing by itself.
+    CONTROLLER_IN_DOUBT = "controller-in-doubt", Warning, ByPerson,
+        "if they are wanted, `strongroom restore --to-kubernetes --point` with the last point that holds them; then \
+         `strongroom finding clear`";
     /// The agent tried to restore a controller's objects, and could not restore all of them. It tries again.
     CONTROLLER_RESTORE_FAILED = "controller-restore-failed", Critical, ByItself,
         "unrestored.txt in the agent's state_dir says why; it tries again, and `strongroom restore --to-kubernetes` does the \

@@ -100,6 +100,10 @@ impl OwnState for State {
         }
     }
 
+    fn is_about(&self, item: &bundle::Item) -> bool {
+        item.key.source == self.source || item.key.path.starts_with(GROUP.as_bytes())
+    }
+
     fn option(&self) -> &'static str {
         "--to-neuvector"
     }

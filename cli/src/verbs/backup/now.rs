@@ -40,6 +40,14 @@ pub struct NowArgs {
     pub full: bool,
 }
 
+#[derive(serde::Serialize)]
+struct NowView<'a> {
+    #[serde(flatten)]
+    point: &'a PointView,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unconfirmed: bool,
+}
+
 pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
     let socket = match (arguments.agent.socket, &arguments.agent.config) {
         (Some(socket), _) => socket,
@@ -53,9 +61,15 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
     context.if_interrupted(
         "interrupted: a backup that the agent has begun goes on; `strongroom backup list` shows its point",
     )?;
-    let (point, incomplete) = take(&socket, request, context).await?;
+    let (point, incomplete, unconfirmed) = take(&socket, request, context).await?;
+    if unconfirmed {
+        context.screen.note(
+            "warning: unconfirmed. One coordinator acknowledged the point, and no second one of agent.toml \
+             answered the agent: `strongroom backup list` shows whether the fleet has it",
+        );
+    }
     let view = PointView::from(&point);
-    context.screen.show(&view, |view| {
+    context.screen.show(&NowView { point: &view, unconfirmed }, |_| {
         let what = match view.form() {
             "unchanged" => "nothing changed".to_owned(),
             form => format!("{form} manifest, {} sealed added", ByteCount::new(view.added_bytes)),
@@ -77,12 +91,13 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
     ))
 }
 
-/// Has the agent at a socket make a point. It, and what keeps it from being whole, if anything does.
+/// Has the agent at a socket make a point. It; what keeps it from being whole, if anything does; and whether it
+/// rests on one coordinator's word where it could have had two.
 pub(crate) async fn take(
     socket: &Path,
     request: v1::BackupNowRequest,
     context: &Context,
-) -> Result<(v1::Point, String)> {
+) -> Result<(v1::Point, String, bool)> {
     // The agent of this machine, and no coordinator, is what does not answer.
     let channel = proto::channel::unix_channel(socket).await.map_err(|error| {
         CliError::from(error).with_remedy(
@@ -94,7 +109,7 @@ pub(crate) async fn take(
     let mut stream = answer.map_err(failed)?.into_inner();
     let bar = context.screen.byte_bar();
     let (mut point, mut incomplete) = (None, String::new());
-    let mut waits = false;
+    let (mut waits, mut unconfirmed) = (false, false);
     while let Some(progress) = stream.message().await.map_err(failed)? {
         show(&bar, &progress);
         if waits == progress.waits_for.is_empty() {
@@ -105,11 +120,12 @@ pub(crate) async fn take(
             };
             bar.suspend(|| context.screen.note(&line));
         }
+        unconfirmed = progress.unconfirmed;
         point = progress.point.or(point);
         incomplete = progress.incomplete;
     }
     bar.finish_and_clear();
-    Ok((point.ok_or_else(agent_ended)?, incomplete))
+    Ok((point.ok_or_else(agent_ended)?, incomplete, unconfirmed))
 }
 
 fn agent_ended() -> CliError {

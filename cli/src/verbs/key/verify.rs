@@ -120,8 +120,7 @@ fn open_bundle(arguments: &VerifyArgs, recovery: &Recovery) -> Result<VerifyView
             CliError::new(error.code(), format!("{}: {error}", agent::shown::path(&path)))
         }
     };
-    let signed = SignedHeader::from_tail(&key_file, key_file.len() as u64)
-        .map_err(|error| opening(file)(error.into()))?;
+    let signed = SignedHeader::of_file(&key_file).map_err(|error| opening(file)(error.into()))?;
     let header = signed.header();
     let expect = Expect::of(header.fleet, header.cluster).signed_by(header.signer);
     let names = bundle::read_wrap_names(&wraps_file, &expect).map_err(opening(wraps_path))?;
@@ -152,7 +151,7 @@ fn is_bundle(path: &Path) -> Result<bool> {
     File::open(path)
         .and_then(|file| file.take(LEAD_BYTES as u64).read_to_end(&mut lead))
         .map_err(|error| CliError::io("read", path, &error))?;
-    Ok(BundleKind::from_lead(&lead).is_ok())
+    Ok(BundleKind::from_lead(&lead).err().is_none_or(|error| error.is_newer()))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {

@@ -67,8 +67,12 @@ fn problem(report: &Report, code: Code) -> CliError {
 }
 
 /// Who restored all that a point has of some sources, and not a part that they chose, has less than those
-/// sources had, where the point is not proved to have everything.
-pub(super) fn require_proved(opened: &OpenedPoint, restored: &BTreeSet<String>) -> Result<()> {
+/// sources had, where the point is not proved to have everything. `advice`: which point is.
+pub(super) fn require_proved(
+    opened: &OpenedPoint,
+    restored: &BTreeSet<String>,
+    advice: Option<String>,
+) -> Result<()> {
     let mut not_proved = not_proved(opened).into_iter();
     let Some(proof) = not_proved.find(|proof| restored.contains(&proof.source)) else {
         return Ok(());
@@ -84,5 +88,7 @@ pub(super) fn require_proved(opened: &OpenedPoint, restored: &BTreeSet<String>) 
             "the restore is done, and the point may lack what the source {source} had: it is {state}, {reason}"
         ),
     )
-    .with_remedy("see with `backup list` which points before it are proved, and what they have more"))
+    .with_remedy(advice.unwrap_or_else(|| {
+        "see with `backup list` which points before it are proved, and what they have more".to_owned()
+    })))
 }

@@ -29,6 +29,7 @@ pub(super) async fn apply(
     let work = Arc::new(Work {
         manifest: point.manifest().clone(),
         keyring: point.keyring().clone(),
+        secrets: point.secrets().clone(),
         plan: plan.clone(),
         leaders: leaders(plan, point.manifest()),
         progress: progress.clone(),
@@ -37,10 +38,9 @@ pub(super) async fn apply(
     });
     check_secrets(point, &work)?;
     let (begun, shared) = (work.clone(), target.clone());
-    let secrets = point.secrets().clone();
     env.blocking("make directories", move || {
         begun.make_directories(&shared)?;
-        begun.write_small(&shared, &secrets)
+        begun.write_small(&shared)
     })
     .await??;
     let ranges = coalesce(work.wanted());
@@ -89,6 +89,7 @@ fn leaders(plan: &TreePlan, manifest: &Manifest) -> HashMap<(String, u64), usize
 struct Work {
     manifest: Arc<Manifest>,
     keyring: Arc<Keyring>,
+    secrets: Arc<Secrets>,
     plan: Arc<TreePlan>,
     leaders: HashMap<(String, u64), usize>,
     progress: Arc<dyn Progress>,
@@ -155,23 +156,35 @@ impl Work {
     }
 
     /// Files without a blob in a config bundle: empty ones, holes, secrets.
-    fn write_small(&self, target: &Tree, secrets: &Secrets) -> Result<(), DirectoryError> {
+    fn write_small(&self, target: &Tree) -> Result<(), DirectoryError> {
         for (at, item) in self.files_to_write() {
             if item.content.iter().any(|piece| piece.config_blob().is_some()) {
                 continue;
             }
             let path = &self.plan.items[at].path;
             let file = target.begin_file(path, item.size)?;
-            let mut offset = 0;
-            for piece in &item.content {
-                if let Piece::Blob { id, .. } = piece
-                    && let Some(secret) = secrets.get(id)
-                {
-                    target.write(&file, path, offset, secret)?;
-                }
-                offset += piece.plain_len();
-            }
+            self.write_secrets(target, &file, at)?;
             self.finish_file(target, &file, at, item.size)?;
+        }
+        Ok(())
+    }
+
+    /// The pieces of a file that are in the key bundle. It may have others beside them.
+    fn write_secrets(
+        &self,
+        target: &Tree,
+        file: &std::fs::File,
+        at: usize,
+    ) -> Result<(), DirectoryError> {
+        let (planned, item) = self.planned(at);
+        let mut offset = 0;
+        for piece in &item.content {
+            if let Piece::Blob { id, location: Location::Key, .. } = piece
+                && let Some(secret) = self.secrets.get(id)
+            {
+                target.write(file, &planned.path, offset, secret)?;
+            }
+            offset += piece.plain_len();
         }
         Ok(())
     }
@@ -208,7 +221,9 @@ impl Work {
             } else {
                 // A single piece needs no length before it is written.
                 let alone = item.content.len() == 1;
-                target.begin_file(path, if alone { 0 } else { item.size })?
+                let file = target.begin_file(path, if alone { 0 } else { item.size })?;
+                self.write_secrets(target, &file, part.file.at)?;
+                file
             };
             *begun = true;
             file

@@ -15,6 +15,7 @@ use super::follow::{self, Seen, Sight};
 use super::holding::Record;
 use super::own::{Answer, OwnState};
 use super::posture::{self, Surroundings};
+use super::recall::{self, Recalled, Search, Told};
 use super::restoring::{self, Restored, RestoringError};
 use super::standing::{self, Kept, Memory, Objects, Trouble};
 use super::unfinished::{Begun, Unfinished};
@@ -29,6 +30,8 @@ use crate::sources::{Guard, Listener, Watch};
 /// After a restore that failed; doubled each time.
 const AGAIN_MILLIS: u64 = 30_000;
 const AGAIN_MAX_MILLIS: u64 = 15 * 60_000;
+/// After the fleet could not be asked what became of a controller.
+const RECALL_AGAIN_MILLIS: u64 = 5_000;
 /// Why the last restore failed; for this machine's owner only, since it names objects (invariant K1).
 const UNRESTORED_FILE: &str = "unrestored.txt";
 
@@ -48,6 +51,8 @@ struct ControllerGuard {
     /// A restore that was begun and has not ended whole.
     unfinished: Option<Unfinished>,
     failures: Failures,
+    /// There were no notes of it: from when on the fleet is asked, until it has answered.
+    recall_at: Option<u64>,
 }
 
 /// Restores that failed, one after the other.
@@ -168,7 +173,12 @@ impl Guard for ControllerGuard {
     fn is_unsure(&self, now: u64, kind: &str) -> bool {
         let is_unknown = self.seen.get().is_none() || self.memory.is_undecided(now);
         let is_of_objects = kind == CONTROLLER_EMPTY.name && self.memory.is_unsure_of_objects(now);
-        told::KINDS.iter().any(|known| known.name == kind) && is_unknown || is_of_objects
+        let is_unread = self.recall_at.is_some()
+            && self.record.get().newest.is_some()
+            && recall::WITNESSES.iter().any(|known| known.name == kind);
+        told::KINDS.iter().any(|known| known.name == kind) && is_unknown
+            || is_of_objects
+            || is_unread
     }
 
     fn wanted(&self) -> Vec<(Sequence, u64)> {
@@ -178,13 +188,20 @@ impl Guard for ControllerGuard {
     }
 
     fn notes(&self) -> Value {
+        if self.recall_at.is_some() {
+            // The next agent has to ask, too.
+            return Value::Null;
+        }
         let key_secret = self.record.get().key_secret == Some(true);
         let kept = standing::Kept { key_secret, ..self.memory.kept() };
         serde_json::to_value(kept).unwrap_or_default()
     }
 
     fn act<'a>(&'a mut self, service: &'a Local) -> BoxFuture<'a, Result<(), BackupError>> {
-        Box::pin(self.restore_if_due(service))
+        Box::pin(async move {
+            self.recall_if_due(service).await;
+            self.restore_if_due(service).await
+        })
     }
 }
 
@@ -203,6 +220,7 @@ impl ControllerGuard {
         watch.env.spawn.task("follow a controller", Box::pin(task));
         let kept = watch.notes.get(&label).cloned();
         let kept = kept.and_then(|notes| serde_json::from_value::<Kept>(notes).ok());
+        let recall_at = kept.is_none().then_some(0);
         let kept = kept.unwrap_or_default();
         Self {
             source: watch.source.to_owned(),
@@ -217,6 +235,7 @@ impl ControllerGuard {
             trouble: None,
             unfinished: begun.remove(&label),
             failures: Failures::default(),
+            recall_at,
         }
     }
 
@@ -237,6 +256,56 @@ impl ControllerGuard {
         }
     }
 
+    /// Finds out what an agent before this one knew of it.
+    async fn recall_if_due(&mut self, service: &Local) {
+        let is_due = self.recall_at.is_some_and(|at| self.env.clock.elapsed_millis() >= at);
+        let Some(newest) = self.record.get().newest.filter(|_| is_due) else { return };
+        let again = match self.recall(service, newest).await {
+            Ok(is_done) => !is_done,
+            Err(error) => {
+                let (controller, code) = (self.label(), error.code());
+                tracing::warn!(controller, %code, "older points could not be read for it");
+                code.is_retryable() && code != Code::BundleNotFound
+            }
+        };
+        self.recall_at = again.then(|| self.env.clock.elapsed_millis() + RECALL_AGAIN_MILLIS);
+        // What was seen before is judged anew with the next look.
+        self.trouble = self.trouble.filter(|trouble| !matches!(trouble, Trouble::Empty(_)));
+    }
+
+    /// Whether it is done.
+    async fn recall(&mut self, service: &Local, newest: Sequence) -> Result<bool, RestoringError> {
+        let (label, own) = (self.label(), self.place.own());
+        if newest.get() == 1 || (own.is_none() && self.controller.objects.is_empty()) {
+            return Ok(true);
+        }
+        let before = Told::of(&service.standing().await.map_err(BackupError::from)?, &label);
+        let is_held = self.record.get().point.is_some_and(|(point, _)| point >= newest);
+        if is_held && before == Told::default() {
+            return Ok(true);
+        }
+        let Some(access) = service.access().await else { return Ok(false) };
+        let search = Search::new(before, self.env.clock.now().as_millis());
+        let recalled =
+            recall::recall(access, &self.env, self.record.clone(), newest, search).await?;
+        tracing::info!(event = "controller_recalled", controller = label, ?recalled);
+        let option = own.map(|own| own.option());
+        let doubt = match recalled {
+            Recalled::Nothing => None,
+            Recalled::Wanted(point, objects) => {
+                self.memory.recall(point, objects);
+                // Then something is back, and nobody restores the rest.
+                let is_left = before.is_unfinished && is_held && self.unfinished.is_none();
+                is_left.then(|| told::in_doubt(&label, None, option))
+            }
+            Recalled::InDoubt(point) => Some(told::in_doubt(&label, Some(point), option)),
+        };
+        if let Some(finding) = doubt {
+            service.tell((vec![finding], Vec::new())).await.map_err(BackupError::from)?;
+        }
+        Ok(true)
+    }
+
     /// Restores its objects if they are gone and the policy says so, and what an earlier try left.
     async fn restore_if_due(&mut self, service: &Local) -> Result<(), BackupError> {
         let env = self.env.clone();
@@ -251,7 +320,10 @@ impl ControllerGuard {
             }
             return Ok(());
         }
-        let is_due = self.memory.runs() && env.clock.elapsed_millis() >= self.failures.again;
+        // Before it is recalled, the newest point may be one of its fall.
+        let is_due = self.recall_at.is_none()
+            && self.memory.runs()
+            && env.clock.elapsed_millis() >= self.failures.again;
         if self.controller.auto_restore != AutoRestore::OnEmpty || !is_due {
             return Ok(());
         }

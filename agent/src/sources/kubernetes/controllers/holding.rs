@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bundle::{Item, ProofState};
+use bundle::{Item, Manifest, ProofState};
 use proto_types::Sequence;
 
 use super::Controller;
@@ -24,21 +24,6 @@ pub(crate) struct Holding {
 }
 
 impl Holding {
-    fn note(&mut self, source: &str, controller: &Controller, point: &SeenPoint) {
-        let manifest = &point.manifest;
-        let mut proofs = manifest.proofs.iter();
-        let is_proved =
-            proofs.any(|proof| proof.source == source && proof.state == ProofState::Proved);
-        let items = || manifest.items.iter().filter(|item| item.key.source == source);
-        let is_owned = |item: &&Item| controller.owns(&item.key.path);
-        let holds = if is_proved { items().filter(is_owned).count() as u64 } else { 0 };
-        let key_secret = controller.key_secret.as_ref().map(|name| {
-            let path = name.path();
-            items().any(|item| item.key.path == path)
-        });
-        self.take(point.sequence, Held { things: holds, key_secret, init_config: None });
-    }
-
     fn take(&mut self, point: Sequence, Held { things, key_secret, init_config }: Held) {
         // A point that lacks it takes nothing from those before.
         self.key_secret = self.key_secret.filter(|is| *is).or(key_secret);
@@ -72,6 +57,47 @@ impl Record {
         Self { source, controller, own, holding: Mutex::new(holding) }
     }
 
+    fn is_proved(&self, manifest: &Manifest) -> bool {
+        let mut proofs = manifest.proofs.iter();
+        proofs.any(|proof| proof.source == self.source && proof.state == ProofState::Proved)
+    }
+
+    fn held(&self, manifest: &Manifest) -> Held {
+        if let Some(own) = &self.own {
+            return own.held(manifest);
+        }
+        let items = || manifest.items.iter().filter(|item| item.key.source == self.source);
+        let is_owned = |item: &&Item| self.controller.owns(&item.key.path);
+        let things =
+            if self.is_proved(manifest) { items().filter(is_owned).count() as u64 } else { 0 };
+        let key_secret = self.controller.key_secret.as_ref().map(|name| {
+            let path = name.path();
+            items().any(|item| item.key.path == path)
+        });
+        Held { things, key_secret, init_config: None }
+    }
+
+    /// Whether [`Self::earlier`] needs an item.
+    pub(super) fn is_about(&self, item: &Item) -> bool {
+        if let Some(own) = &self.own {
+            return own.is_about(item);
+        }
+        let mut key_secret = self.controller.key_secret.iter();
+        item.key.source == self.source
+            && (self.controller.owns(&item.key.path)
+                || key_secret.any(|it| it.path() == item.key.path))
+    }
+
+    /// Takes note of a point from before this agent's time. How many of its objects that holds; `None` where it proves
+    /// nothing. No point proves that a state of its own was taken away.
+    pub(super) fn earlier(&self, manifest: &Manifest) -> Option<u64> {
+        let Held { things, key_secret, .. } = self.held(manifest);
+        if key_secret == Some(true) {
+            self.holding.lock().unwrap_or_else(PoisonError::into_inner).key_secret = key_secret;
+        }
+        (things > 0 || (self.own.is_none() && self.is_proved(manifest))).then_some(things)
+    }
+
     pub(super) fn get(&self) -> Holding {
         *self.holding.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -79,17 +105,14 @@ impl Record {
 
 impl Listener for Record {
     fn point(&self, point: &SeenPoint) {
-        let mut holding = self.holding.lock().unwrap_or_else(PoisonError::into_inner);
-        match &self.own {
-            Some(own) => holding.take(point.sequence, own.held(&point.manifest)),
-            None => holding.note(&self.source, &self.controller, point),
-        }
+        let held = self.held(&point.manifest);
+        self.holding.lock().unwrap_or_else(PoisonError::into_inner).take(point.sequence, held);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bundle::{FileTime, Form, ItemKey, ItemKind, Manifest, Proof, Totals};
+    use bundle::{FileTime, Form, ItemKey, ItemKind, Proof, Totals};
     use proto_types::{BundleId, LogTime};
 
     use super::*;

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use bundle::Manifest;
+use bundle::{Item, Manifest};
 use proto::env::BoxFuture;
 
 use super::follow::Seen;
@@ -43,6 +43,8 @@ pub(crate) trait OwnState: Send + Sync {
     fn look(&self) -> BoxFuture<'_, Objects>;
     /// What a point has of it.
     fn held(&self, manifest: &Manifest) -> Held;
+    /// Whether an item counts for how many things a point has of it.
+    fn is_about(&self, item: &Item) -> bool;
     /// The option of `restore` that brings it back.
     fn option(&self) -> &'static str;
     /// What brings it back, and ends with `CONFLICT` where the controller is not empty.

@@ -162,7 +162,7 @@ impl Work {
         let mut done = Ok(());
         let other = (first != safety).then_some(first);
         for sequence in [self.point, safety].into_iter().chain(other) {
-            match self.open(&guarded.access, sequence).await {
+            match open(&guarded.access, sequence, &self.env).await {
                 Ok(point) => points.push(point),
                 Err(error) => {
                     done = Err(error);
@@ -178,22 +178,6 @@ impl Work {
         };
         futures::future::join_all(points.iter().map(|point| point.store().end())).await;
         done
-    }
-
-    async fn open(&self, access: &Access, point: Sequence) -> Result<OpenedPoint, RestoringError> {
-        let (client, cluster) = (access.client.clone(), &access.cluster_name);
-        let selector = PointSelector::Sequence(point);
-        let store = FleetPointStore::open(client, cluster, selector, ReadPurpose::Restore).await?;
-        let store: SharedStore = Arc::new(store);
-        let opener = Opener::Keyring(access.keyring.clone());
-        let mut heads = access.heads.clone();
-        match OpenedPoint::open(store.clone(), &opener, &mut heads, &self.env).await {
-            Ok(opened) => Ok(opened),
-            Err(error) => {
-                store.end().await;
-                Err(error.into())
-            }
-        }
     }
 
     /// `newest` holds what is there now, `first` what was there before the first try.
@@ -296,6 +280,27 @@ impl Work {
         begun.note(&self.label, None)?;
         self.unfinished = None;
         Ok(restored)
+    }
+}
+
+/// Opens a point of the agent's own cluster. Its store is the caller's to end.
+pub(super) async fn open(
+    access: &Access,
+    point: Sequence,
+    env: &Env,
+) -> Result<OpenedPoint, RestoringError> {
+    let (client, cluster) = (access.client.clone(), &access.cluster_name);
+    let selector = PointSelector::Sequence(point);
+    let store = FleetPointStore::open(client, cluster, selector, ReadPurpose::Restore).await?;
+    let store: SharedStore = Arc::new(store);
+    let opener = Opener::Keyring(access.keyring.clone());
+    let mut heads = access.heads.clone();
+    match OpenedPoint::open(store.clone(), &opener, &mut heads, env).await {
+        Ok(opened) => Ok(opened),
+        Err(error) => {
+            store.end().await;
+            Err(error.into())
+        }
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) const STOPPED_MILLIS: u64 = 15_000;
 /// A controller that is back may be about to get its objects from somebody else.
 const EMPTY_MILLIS: u64 = 5_000;
 /// What was gone for so long beside a running controller is not wanted any more.
-const UNWANTED_MILLIS: u64 = 60_000;
+pub(crate) const UNWANTED_MILLIS: u64 = 60_000;
 /// So long the point that it needs is held at a time: an agent may hold none for more than eight days.
 pub(crate) const HOLD_MILLIS: u64 = 7 * 24 * 3_600_000;
 /// So long while it is not known whether anything is wrong.
@@ -138,6 +138,13 @@ impl Memory {
             };
             self.fewer = Some((point, least, since));
         } else {
+            (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
+        }
+    }
+
+    /// This is the point that an agent before this one would have restored from, whatever newer ones hold.
+    pub(crate) fn recall(&mut self, point: Sequence, objects: u64) {
+        if Some(point) > self.kept.unwanted {
             (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
         }
     }

@@ -64,6 +64,25 @@ pub(crate) fn of_trouble(
     }
 }
 
+/// What an agent without notes leaves to a person. `point` holds objects that newer ones lack; none: a restore was
+/// broken off.
+pub(crate) fn in_doubt(
+    subject: &str,
+    point: Option<Sequence>,
+    option: Option<&str>,
+) -> v1::Finding {
+    let message = match point {
+        Some(point) => format!(
+            "point {point} holds its objects, and newer ones do not; the agent has no notes of that time, and does \
+             not know whether somebody meant that"
+        ),
+        None => "an agent before this one had restored only a part of its objects; this one has no notes of that, \
+                 and does not go on"
+            .to_owned(),
+    };
+    by(option, raise(&kinds::CONTROLLER_IN_DOUBT, subject, message))
+}
+
 /// With the option of `restore` that is right for this controller.
 fn by(option: Option<&str>, mut finding: v1::Finding) -> v1::Finding {
     finding.remedy = finding.remedy.replace(TO_CLUSTER, option.unwrap_or(TO_CLUSTER));

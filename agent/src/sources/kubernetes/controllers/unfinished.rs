@@ -67,7 +67,7 @@ pub(super) struct Begun(PathBuf);
 
 impl Begun {
     pub(super) fn at(directory: &Path) -> Self {
-        Self(directory.join(FILE))
+        Self(crate::notes::place(directory, FILE, VERSION))
     }
 
     /// All that is noted; one that cannot be read says nothing, and the points are there all the same.

@@ -21,7 +21,7 @@ impl Work {
         guarded: &Guarded,
         own: &dyn OwnState,
     ) -> Result<Restored, RestoringError> {
-        let point = self.open(&guarded.access, self.point).await?;
+        let point = super::open(&guarded.access, self.point, &self.env).await?;
         let fenced = async {
             loop {
                 tokio::time::sleep(RENEWAL).await;

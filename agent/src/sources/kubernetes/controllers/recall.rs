@@ -1,0 +1,232 @@
+//! What an agent without notes finds out about a controller from the fleet: which point holds its objects, and from the
+//! findings of the agent before, whether they fell with it. What may have been taken away on purpose is never
+//! restored by itself: a person is told.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bundle::{Form, Item, Manifest, Totals};
+use proto::env::Env;
+use proto::v1;
+use proto::v1::catalog_client::CatalogClient;
+use proto_types::{FindingKind, Sequence};
+use tokio::runtime::Handle;
+
+use super::holding::Record;
+use super::restoring::{RestoringError, open};
+use super::standing::{HOLD_MILLIS, STOPPED_MILLIS, UNWANTED_MILLIS};
+use crate::backup::{Access, BackupError};
+use crate::history::{self, Reader, Seen, Wanted};
+use crate::kubernetes::finding_kinds::{
+    CONTROLLER_EMPTY, CONTROLLER_MISSING, CONTROLLER_RESTORE_FAILED, CONTROLLER_STOPPED,
+};
+use crate::opened::OpenedPoint;
+use crate::point_store::{PointInfo, StoreError};
+use crate::progress::NoProgress;
+
+/// The findings that say what became of a controller: they stand until they were read.
+pub(super) const WITNESSES: [&FindingKind; 4] =
+    [&CONTROLLER_EMPTY, &CONTROLLER_RESTORE_FAILED, &CONTROLLER_STOPPED, &CONTROLLER_MISSING];
+
+/// What the agent before this one told the fleet of a controller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Told {
+    /// It came back without objects that it should have.
+    is_empty: bool,
+    /// A restore of them has not ended whole.
+    pub(super) is_unfinished: bool,
+    /// When it ran last, in milliseconds since 1970. Older coordinators do not say.
+    fell_ms: Option<u64>,
+}
+
+impl Told {
+    pub(super) fn of(standing: &[v1::Finding], label: &str) -> Self {
+        let find = |kind: &FindingKind| {
+            standing.iter().find(|finding| finding.kind == kind.name && finding.subject == label)
+        };
+        let down = [&CONTROLLER_STOPPED, &CONTROLLER_MISSING].into_iter().filter_map(find);
+        Self {
+            is_empty: find(&CONTROLLER_EMPTY).is_some(),
+            is_unfinished: find(&CONTROLLER_RESTORE_FAILED).is_some(),
+            fell_ms: down.filter_map(|finding| finding.since_ms.checked_sub(STOPPED_MILLIS)).min(),
+        }
+    }
+
+    /// Whether objects that went at this moment fell with it.
+    fn fell_with(self, gone_ms: u64) -> bool {
+        let is_soon = |fell_ms: u64| fell_ms.saturating_sub(gone_ms) < UNWANTED_MILLIS;
+        self.is_empty || self.is_unfinished || self.fell_ms.is_some_and(is_soon)
+    }
+}
+
+/// What the points say.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Recalled {
+    /// It has no objects that anybody wants.
+    Nothing,
+    /// This point holds so many of them.
+    Wanted(Sequence, u64),
+    /// This point holds them, newer ones do not, and nobody knows why.
+    InDoubt(Sequence),
+}
+
+/// Goes back through the proved points, as [`super::standing::Memory`] went forward. Pure.
+pub(super) struct Search {
+    told: Told,
+    now_ms: u64,
+    /// Since when points hold none of its objects.
+    gone_ms: Option<u64>,
+    found: Option<(Sequence, u64)>,
+    /// From when to when there were as many as that point has.
+    span_ms: (u64, u64),
+}
+
+impl Search {
+    pub(super) const fn new(told: Told, now_ms: u64) -> Self {
+        Self { told, now_ms, gone_ms: None, found: None, span_ms: (now_ms, now_ms) }
+    }
+
+    /// Whether what went at this moment is of nobody's concern any more.
+    fn is_forgotten(&self, gone_ms: u64) -> bool {
+        !self.told.fell_with(gone_ms) && self.now_ms.saturating_sub(gone_ms) >= HOLD_MILLIS
+    }
+
+    /// The next older point holds so many of its objects.
+    fn see(&mut self, point: Sequence, at_ms: u64, objects: u64) -> ControlFlow<()> {
+        let known = self.found.map_or(0, |(_, objects)| objects);
+        if objects < known {
+            return ControlFlow::Break(());
+        }
+        if objects > known {
+            (self.found, self.span_ms.1) = (Some((point, objects)), self.span_ms.0);
+        }
+        self.span_ms.0 = at_ms;
+        let is_over = if self.found.is_none() {
+            self.gone_ms = Some(at_ms);
+            self.is_forgotten(at_ms)
+        } else {
+            // Beside fewer it ran for a minute, or they were a step of its fall.
+            let until_ms = self.span_ms.1.min(self.told.fell_ms.unwrap_or(u64::MAX));
+            until_ms.saturating_sub(at_ms) >= UNWANTED_MILLIS
+        };
+        if is_over { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    fn recalled(&self) -> Recalled {
+        match (self.found, self.gone_ms) {
+            (None, _) => Recalled::Nothing,
+            (Some((point, _)), Some(gone_ms)) if !self.told.fell_with(gone_ms) => {
+                Recalled::InDoubt(point)
+            }
+            (Some((point, objects)), _) => Recalled::Wanted(point, objects),
+        }
+    }
+}
+
+/// Reads the manifests from `newest` back, as far as the search needs them. On a thread of its own, as a restore.
+pub(super) async fn recall(
+    access: Access,
+    env: &Env,
+    record: Arc<Record>,
+    newest: Sequence,
+    mut search: Search,
+) -> Result<Recalled, RestoringError> {
+    let (inner, runtime) = (env.clone(), Handle::current());
+    let work = move || {
+        runtime.block_on(async {
+            let through = open(&access, newest, &inner).await?;
+            let read = read_back(&access, &through, &record, &mut search).await;
+            through.store().end().await;
+            read.map(|()| search.recalled())
+        })
+    };
+    env.blocking("recall a controller", work).await.map_err(BackupError::from)?
+}
+
+async fn read_back(
+    access: &Access,
+    through: &OpenedPoint,
+    record: &Arc<Record>,
+    search: &mut Search,
+) -> Result<(), RestoringError> {
+    let reader = Reader::with(through, Vec::new(), &access.heads);
+    let of_it = record.clone();
+    let wanted: Wanted = Arc::new(move |item: &Item| of_it.is_about(item));
+    let cluster_name = access.cluster_name.clone();
+    let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
+    loop {
+        let listing = access.client.call("listing the recovery points", |channel| {
+            let request = request.clone();
+            async move { CatalogClient::new(channel).list_points(request).await }
+        });
+        let page = listing.await.map_err(StoreError::from)?;
+        // Those of keys that were lost do not open here.
+        let points =
+            page.points.into_iter().filter(|point| point.lineage == through.info().lineage);
+        let points = points.map(|point| PointInfo::from_wire(through.info().fleet, point));
+        let points = points.collect::<Result<Vec<_>, _>>()?;
+        let mut flow = ControlFlow::Continue(());
+        let see = |Seen { info, items, proofs, .. }| {
+            let items: Vec<Item> = items.iter().cloned().collect();
+            let (sequence, key_bundle, totals) =
+                (info.sequence, info.key_bundle, Totals::of(&items));
+            let manifest =
+                Manifest { sequence, key_bundle, form: Form::Full, totals, items, proofs };
+            if let Some(objects) = record.earlier(&manifest) {
+                flow = search.see(sequence, info.committed_ms.as_millis(), objects);
+            }
+            flow
+        };
+        history::walk(&reader, &points, Some(&wanted), &NoProgress, see).await?;
+        if flow.is_break() || page.next_page_token.is_empty() {
+            return Ok(());
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_000_000;
+
+    /// `points`: seconds ago and objects, oldest first, numbered from 1. With how many of them were read.
+    fn recalled(told: Told, points: &[(u64, u64)]) -> (Recalled, usize) {
+        let mut search = Search::new(told, NOW * 1000);
+        let mut read = 0;
+        let _ = points.iter().enumerate().rev().try_for_each(|(at, (ago, objects))| {
+            read += 1;
+            search.see(Sequence::new(at as u64 + 1), (NOW - ago) * 1000, *objects)
+        });
+        (search.recalled(), read)
+    }
+
+    #[test]
+    fn kubernetes_objects_are_wanted_again_only_where_they_fell_with_their_controller() {
+        let (silent, point) = (Told::default(), Sequence::new);
+        let empty = Told { is_empty: true, ..silent };
+        let fell = |ago: u64| Told { fell_ms: Some((NOW - ago) * 1000), ..silent };
+        let gone = [(9000, 4), (8000, 5), (3000, 0), (10, 0)];
+        let long_gone = [(900_000, 5), (800_000, 0), (700_000, 0), (10, 0)];
+        let one_by_one = [(9000, 500), (3002, 300), (3001, 7), (3000, 0)];
+        for (told, points, expected) in [
+            (empty, &gone[..], (Recalled::Wanted(point(2), 5), 3)),
+            (fell(3100), &gone, (Recalled::Wanted(point(2), 5), 4)),
+            (fell(2950), &gone, (Recalled::Wanted(point(2), 5), 3)),
+            // It ran without them for a minute, or nobody knows.
+            (fell(2940), &gone, (Recalled::InDoubt(point(2)), 3)),
+            (silent, &gone, (Recalled::InDoubt(point(2)), 3)),
+            (silent, &long_gone, (Recalled::Nothing, 2)),
+            (empty, &long_gone, (Recalled::Wanted(point(1), 5), 4)),
+            (empty, &one_by_one, (Recalled::Wanted(point(1), 500), 4)),
+            // Some were taken away long before it fell, and some when it had fallen.
+            (empty, &[(9000, 500), (5000, 300), (3000, 0)], (Recalled::Wanted(point(2), 300), 2)),
+            (fell(5010), &[(9000, 500), (5000, 300)], (Recalled::Wanted(point(1), 500), 2)),
+            (empty, &[(20, 0)], (Recalled::Nothing, 1)),
+        ] {
+            assert_eq!(recalled(told, points).0, expected.0, "{told:?} {points:?}");
+            assert!(recalled(told, points).1 <= expected.1, "{told:?} {points:?}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Where a point is not proved to have all that is restored of it: the newest one before it that is, as the fleet says.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use agent::OpenedPoint;
+use agent::shown::plain;
+use proto::v1::catalog_client::CatalogClient;
+use proto::v1::{self, ProofState};
+use proto_types::LogTime;
+use serde::Serialize;
+
+use super::point::not_proved;
+use crate::context::Context;
+use crate::error::Result;
+use crate::when;
+
+/// No restore waits longer for advice.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// A point to restore in its place.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct Proved {
+    point: String,
+    committed: String,
+    #[serde(skip)]
+    committed_ms: LogTime,
+}
+
+/// What the fleet has before a point that is not proved.
+pub(super) enum Before {
+    /// This one is.
+    Proved(Proved),
+    /// None is.
+    Nothing,
+}
+
+impl Before {
+    /// `None` where these sources are proved in it, or the fleet does not say.
+    pub(super) async fn of(
+        opened: &OpenedPoint,
+        sources: &BTreeSet<String>,
+        context: &Context,
+    ) -> Option<Self> {
+        not_proved(opened).iter().find(|proof| sources.contains(&proof.source))?;
+        tokio::time::timeout(PATIENCE, look(opened, sources, context)).await.ok()?.ok()
+    }
+
+    pub(super) fn proved(&self) -> Option<Proved> {
+        match self {
+            Self::Proved(proved) => Some(proved.clone()),
+            Self::Nothing => None,
+        }
+    }
+
+    /// For people.
+    pub(super) fn advice(&self, context: &Context) -> String {
+        let Self::Proved(Proved { point, committed_ms, .. }) = self else {
+            return "no point before it is proved either".to_owned();
+        };
+        let (point, committed) =
+            (plain(point), when::local(*committed_ms, context.now.time_zone()));
+        format!(
+            "the newest proved point before it is {point}, committed {committed}: --point {point} restores that"
+        )
+    }
+}
+
+/// Reads pages, newest first, until one has it.
+async fn look(
+    opened: &OpenedPoint,
+    sources: &BTreeSet<String>,
+    context: &Context,
+) -> Result<Before> {
+    let (info, (_, client)) = (opened.info(), crate::operator::connect(context)?);
+    let cluster_name = info.cluster_name.clone();
+    let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
+    let is_it = |point: &&v1::Point| {
+        let is_proved = |source: &String| {
+            let mut proofs = point.proofs.iter();
+            proofs.any(|proof| proof.source == *source && proof.state() == ProofState::Proved)
+        };
+        point.sequence < info.sequence.get()
+            && point.absent_bundles == 0
+            && sources.iter().all(is_proved)
+    };
+    loop {
+        let listing = client.call("looking for a proved point", |channel| {
+            let request = request.clone();
+            async move { CatalogClient::new(channel).list_points(request).await }
+        });
+        let page = listing.await?;
+        if let Some(found) = page.points.iter().find(is_it) {
+            let committed_ms = LogTime::from_millis(found.committed_ms);
+            let point = format!("{}@{}", info.cluster_name, found.sequence);
+            return Ok(Before::Proved(Proved {
+                point,
+                committed: when::rfc3339(committed_ms),
+                committed_ms,
+            }));
+        }
+        if page.next_page_token.is_empty() {
+            return Ok(Before::Nothing);
+        }
+        request.page_token = page.next_page_token;
+    }
+}

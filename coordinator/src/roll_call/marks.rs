@@ -1,0 +1,117 @@
+//! How far each coordinator's log is known to have reached. The leader hears it and tells all others, and each keeps it in
+//! a file: so a disk that was set back is noticed whoever leads, also after all were stopped.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use proto::env::Env;
+use proto::v1;
+use proto_types::NodeId;
+use storage::acknowledged::{self, Mark, read_marks, write_marks};
+use storage::home::DataDir;
+
+/// Between two looks at whether the file is behind.
+const WRITE_EVERY: Duration = Duration::from_secs(1);
+
+/// One start of a coordinator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) struct Start {
+    /// Drawn at each; 0: not told.
+    pub(crate) id: u64,
+    /// Where its log ended then.
+    pub(crate) log_index: u64,
+}
+
+impl Start {
+    /// Whether it began without what it had before. The mark has to be from before it told of this start: of a later
+    /// one nothing follows.
+    pub(super) const fn is_behind(self, mark: Mark) -> bool {
+        self.id != 0 && self.id != mark.start_id && self.log_index < mark.log_index
+    }
+}
+
+/// What this coordinator knows. A mark never goes back: a committed entry leaves no log.
+pub(crate) struct Marks {
+    pub(super) start: Start,
+    known: Mutex<acknowledged::Marks>,
+}
+
+impl Marks {
+    /// With what the directory has, for a coordinator whose log ends at `log_index`.
+    pub(crate) async fn load(env: &Env, home: &DataDir, log_index: u64) -> Self {
+        let home = home.clone();
+        let read =
+            env.blocking("read-marks", move || read_marks(&**home.disk(), home.path())).await;
+        // The leader tells them again.
+        let known = read.ok().and_then(Result::ok).unwrap_or_default();
+        Self {
+            start: Start { id: env.random.next_u64().max(1), log_index },
+            known: Mutex::new(known),
+        }
+    }
+
+    fn known(&self) -> MutexGuard<'_, acknowledged::Marks> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn of(&self, node: NodeId) -> Mark {
+        self.known().get(&node).copied().unwrap_or_default()
+    }
+
+    pub(super) fn note(&self, node: NodeId, mark: Mark) {
+        let mut known = self.known();
+        if mark.log_index > known.get(&node).map_or(0, |known| known.log_index) {
+            known.insert(node, mark);
+        }
+    }
+
+    /// Those of these nodes, for the others.
+    pub(super) fn tell(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<v1::Acknowledged> {
+        let told = |node: NodeId| {
+            let Mark { start_id, log_index } = self.of(node);
+            v1::Acknowledged { node_id: node.get(), start_id, log_index }
+        };
+        nodes.map(told).collect()
+    }
+
+    /// What the leader says.
+    pub(super) fn told(&self, told: &[v1::Acknowledged]) {
+        for &v1::Acknowledged { node_id, start_id, log_index } in told {
+            self.note(NodeId::new(node_id), Mark { start_id, log_index });
+        }
+    }
+
+    /// Has the file follow, until dropped.
+    pub(crate) async fn keep(&self, env: &Env, home: &DataDir) {
+        let mut written = self.known().clone();
+        loop {
+            tokio::time::sleep(WRITE_EVERY).await;
+            let known = self.known().clone();
+            if known == written {
+                continue;
+            }
+            let (home, marks) = (home.clone(), known.clone());
+            let writing = move || write_marks(&**home.disk(), home.path(), &marks);
+            match env.blocking("write-marks", writing).await {
+                Ok(Ok(())) => written = known,
+                // What is wrong with the disk is told where something depends on it.
+                failed => tracing::debug!(?failed, "what the others acknowledged is not noted"),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_is_behind_only_what_an_earlier_one_acknowledged() {
+        let mark = Mark { start_id: 7, log_index: 100 };
+        for (id, log_index, expected) in
+            [(8, 99, true), (8, 100, false), (7, 20, false), (0, 0, false)]
+        {
+            assert_eq!(Start { id, log_index }.is_behind(mark), expected, "{id} {log_index}");
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! Keys that are more than a key bundle takes.
+
+use tests::{Agent, Shared};
+
+#[tokio::test]
+async fn keys_beyond_a_key_bundle_stop_no_backup_and_come_back_as_secrets() {
+    const LINE: &str = "a key, 16 bytes\n";
+    let fleet = Shared::fleet().await;
+    let source = fleet.scratch("source");
+    // All pieces are alike: they count as many, and little is sealed.
+    let large = LINE.repeat(32 << 16);
+    std::fs::write(source.join("a.key"), &large).expect("a file");
+    let agent = Agent::enrol(&fleet, fleet.cluster(), &source, &["*.key"]).await;
+    let is_told = async || agent.findings().await.to_string().contains("source-keys-too-large");
+    std::fs::write(source.join("b.key"), &large).expect("a file");
+    agent.backup().await;
+    assert!(!is_told().await, "there is room for exactly so much");
+    std::fs::write(source.join("c.key"), "hunter2\n").expect("a file");
+    agent.backup().await;
+    assert!(is_told().await);
+    // All are read at once, as after an upgrade.
+    let config = agent.config();
+    agent.cli.json(&["backup", "now", "--full", "--config", config.to_str().expect("UTF-8")]).await;
+
+    let to = fleet.scratch("out");
+    let _ = agent.restore(&["--include", "c.key"], &to).await.success();
+    assert_eq!(std::fs::read_to_string(to.join("c.key")).expect("restored"), "hunter2\n");
+    std::fs::write(to.join("c.key"), "another\n").expect("a file");
+    let diff = agent.restore(&["--include", "c.key", "--diff"], &to).await.success().stdout;
+    assert!(diff.contains("c.key") && !diff.contains("hunter2"), "{diff}");
+
+    std::fs::remove_file(source.join("b.key")).expect("removed");
+    agent.backup().await;
+    assert!(!is_told().await, "it has room again");
+}
