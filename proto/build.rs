@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use prost::Message;
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "common",
     "fleet",
     "catalog",
@@ -19,6 +19,7 @@ const FILES: [&str; 13] = [
     "keys",
     "acts",
     "policy",
+    "updates",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

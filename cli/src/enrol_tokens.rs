@@ -14,6 +14,7 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::enrol_token::{EnrolToken, TokenKind};
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::operator::Operator;
 use crate::operator_files::RECOVERY;
 use crate::unit::Server;
@@ -79,13 +80,7 @@ impl Maker {
         let directory = context.operator_dir()?;
         let operator = Operator::load(&directory)?;
         let client = operator.connect(context)?;
-        let status = client
-            .call("asking who the coordinators are", |channel| async move {
-                v1::fleet_client::FleetClient::new(channel)
-                    .get_status(v1::GetStatusRequest { stale: false })
-                    .await
-            })
-            .await?;
+        let status = listing::brief(&client, false).await?;
         let fleet = FleetId::from_slice(&status.fleet_id)
             .map_err(|_| CliError::new(Code::Internal, "the status names no fleet"))?;
         let said = KeyFingerprint::from_slice(&status.recovery_key_fingerprint).map_err(|_| {
@@ -231,10 +226,5 @@ pub async fn revoke(client: &FleetClient, cluster: &str, named: &str) -> Result<
 /// # Errors
 /// When the fleet does not answer.
 pub async fn list(client: &FleetClient, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
-    let listed = client
-        .call("listing who is enrolled", |channel| async move {
-            EnrolmentClient::new(channel).list_enrolments(v1::ListEnrolmentsRequest { stale }).await
-        })
-        .await;
-    Ok(listed?)
+    listing::enrolments(client, stale).await
 }

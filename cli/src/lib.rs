@@ -23,6 +23,7 @@ pub mod join_token;
 pub mod joining;
 pub mod key_files;
 mod label_choice;
+mod listing;
 pub mod log_file;
 mod names;
 mod offline_store;
@@ -63,8 +64,10 @@ pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
             Err(error) => Err(advice::follow(error, &given, context).await),
             done => done,
         };
-        // An operator's certificate renews itself when it is used.
-        context.renew_if_due(done.is_ok()).await;
+        // An operator's certificate renews itself when it is used: not by a fleet that is away.
+        if !done.as_ref().is_err_and(|error| error.code() == proto_types::Code::Unavailable) {
+            context.renew_if_due(done.is_ok()).await;
+        }
         done
     })
 }

@@ -7,11 +7,13 @@ mod fleet;
 mod point;
 pub(crate) mod policy;
 pub(crate) mod restore;
+mod standing;
 
 pub use audit::{ActorView, EntryView, PlaceView, SubjectView, entry_rows};
 pub use cluster::{ClusterView, cluster_rows, revoked_line};
 pub use fleet::{ChangeView, FindingView, NodeView, StatusView, finding_rows};
 pub use point::{BundleView, PointView, ProofView, point_rows, times_apart};
+pub use standing::Standing;
 
 use proto_types::{ByteCount, LogTime};
 

@@ -88,6 +88,7 @@ pub(crate) const fn is_refusal(code: Code) -> bool {
         | Code::BundleNotFound
         | Code::NothingMatches
         | Code::NoSpace
+        | Code::UpdatesGone
         | Code::UploadFirst => false,
         Code::InvalidArgument
         | Code::InvalidConfig

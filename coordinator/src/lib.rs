@@ -14,6 +14,7 @@ pub mod config;
 mod connections;
 mod crowd;
 mod ending;
+mod feed;
 mod first_admin;
 mod generation;
 pub mod handles;

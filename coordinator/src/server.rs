@@ -21,6 +21,7 @@ use proto::v1::keys_server::KeysServer;
 use proto::v1::peer_server::PeerServer;
 use proto::v1::policies_server::PoliciesServer;
 use proto::v1::restore_server::RestoreServer;
+use proto::v1::updates_server::UpdatesServer;
 use proto::{ApiError, v1};
 use proto_types::{Code, LogIndex, NodeId};
 use storage::bundles::BucketBundleStore;
@@ -48,8 +49,8 @@ use crate::revocation::Revocable;
 use crate::roll_call::{self, RollCall};
 use crate::service::{
     ActsService, Admission, AuditService, BackupService, CatalogService, EnrolmentService,
-    FleetService, JOIN_BYTES_MAX, JoinService, KeysService, Parts, PeerService, PoliciesService,
-    RestoreService, Shared,
+    FleetService, JOIN_BYTES_MAX, JoinService, KeysService, Lender, Parts, PeerService,
+    PoliciesService, RestoreService, Shared, UpdatesService,
 };
 use crate::{
     bucket_access, certificates, connections, leader, opening, scheduled, succession, telemetry,
@@ -138,7 +139,7 @@ async fn serve(
         opened.log.clone(),
     )
     .seen_by(witness);
-    let book = machine.book();
+    let (book, feed) = (machine.book(), machine.feed());
     let roll = Arc::new(RollCall::new(
         env.clock.clone(),
         config.node_id,
@@ -166,6 +167,7 @@ async fn serve(
         raft.clone(),
         peers.clone(),
     );
+    let stop_serving = CancellationToken::new();
     let shared = Shared::new(Parts {
         uploads: Admission::new(config.limits),
         attendance: Attendance::default(),
@@ -181,9 +183,11 @@ async fn serve(
         refusals: audit::Refusals::default(),
         readers: audit::Recent::default(),
         certificates: Arc::default(),
+        feed,
+        sessions: Lender::default(),
+        stopping: stop_serving.clone(),
     });
 
-    let stop_serving = CancellationToken::new();
     let (ended, mut serving_ended) = tokio::sync::oneshot::channel();
     let server = router(&shared).await?;
     let doors = Doors {
@@ -286,11 +290,16 @@ async fn router(shared: &Shared) -> Result<Router, ApiError> {
     health.set_serving::<FleetServer<FleetService>>().await;
     health.set_serving::<BackupServer<BackupService>>().await;
     health.set_serving::<CatalogServer<CatalogService>>().await;
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(v1::DESCRIPTOR_SET)
-        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-        .build_v1()
-        .map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
+    let schema = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(v1::DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let broken =
+        |error: tonic_reflection::server::Error| ApiError::new(Code::Internal, error.to_string());
+    let reflection = schema().build_v1().map_err(broken)?;
+    // The only one that Python's library speaks.
+    let older_reflection = schema().build_v1alpha().map_err(broken)?;
     let server = Server::builder()
         // With the certificate of now on both sides; what runs is let to its end.
         .max_connection_age(shared.config.certificates.connection_age())
@@ -309,6 +318,11 @@ async fn router(shared: &Shared) -> Result<Router, ApiError> {
         )
         .add_service(certified(shared, health_service))
         .add_service(certified(shared, reflection))
+        .add_service(certified(shared, older_reflection))
+        .add_service(certified(
+            shared,
+            UpdatesServer::new(UpdatesService(shared.clone())).max_decoding_message_size(limit),
+        ))
         .add_service(certified(
             shared,
             FleetServer::new(FleetService(shared.clone())).max_decoding_message_size(limit),

@@ -9,18 +9,24 @@ mod authority;
 mod backup;
 mod bundles;
 mod catalog;
+mod chosen;
 pub(crate) mod convert;
 mod enrol;
+mod enrolled;
 mod enrolment;
 mod fleet;
 mod join;
 mod keys;
+mod lent;
+mod lists;
 mod members;
+mod pages;
 mod peer;
 mod policies;
 mod readmission;
 mod restore;
 mod snapshot;
+mod updates;
 
 use std::future::Future;
 use std::ops::Deref;
@@ -39,6 +45,7 @@ use proto_types::{ClusterId, Code, Level, NodeId};
 use storage::snapshots::SnapshotStore;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use crate::attendance::Attendance;
@@ -46,6 +53,7 @@ use crate::audit::{Asked, Book, Recent, Refusals, is_refusal, word_of};
 use crate::auth::{Caller, Certificates};
 use crate::authority::Authority;
 use crate::config::Config;
+use crate::feed::Feed;
 use crate::generation;
 use crate::keeper::Keeper;
 use crate::peers::Peers;
@@ -62,9 +70,11 @@ pub(crate) use enrolment::EnrolmentService;
 pub(crate) use fleet::{FleetService, core_request};
 pub(crate) use join::{JoinService, MESSAGE_BYTES_MAX as JOIN_BYTES_MAX};
 pub(crate) use keys::KeysService;
+pub(crate) use lent::Lender;
 pub(crate) use peer::PeerService;
 pub(crate) use policies::PoliciesService;
 pub(crate) use restore::RestoreService;
+pub(crate) use updates::UpdatesService;
 
 /// The stream type of all server-streaming methods.
 pub(crate) type ReceiverStreamOf<M> = ReceiverStream<Result<M, Status>>;
@@ -92,6 +102,10 @@ pub(crate) struct Parts {
     pub(crate) refusals: Refusals,
     pub(crate) readers: Recent,
     pub(crate) certificates: Arc<Certificates>,
+    pub(crate) feed: Feed,
+    pub(crate) sessions: Lender,
+    /// Ends the calls that have no end of their own.
+    pub(crate) stopping: CancellationToken,
 }
 
 impl Deref for Shared {
@@ -154,7 +168,12 @@ impl Shared {
     }
 
     fn read_info(&self, view: &Published, stale: bool) -> v1::ReadInfo {
-        v1::ReadInfo { stale, log_index: view.applied.get(), node_id: self.config.node_id.get() }
+        v1::ReadInfo {
+            stale,
+            log_index: view.applied.get(),
+            node_id: self.config.node_id.get(),
+            log_id: view.state.log_id().get(),
+        }
     }
 
     /// Has a command of a client committed; a refusal becomes its error.
@@ -163,8 +182,18 @@ impl Shared {
         write_id: Option<&v1::WriteId>,
         command: Command,
     ) -> Result<Outcome, ApiError> {
-        let session = convert::write_id(write_id)?;
-        self.accepted(core_request(Some(session), command)).await
+        if let Some(session) = write_id.map(convert::write_id).transpose()? {
+            return self.accepted(core_request(Some(session), command)).await;
+        }
+        let mut lent = self.sessions.lend(&*self.env.random);
+        match self.accepted(core_request(Some(lent.write), command.clone())).await {
+            // Nothing was done: the session lay idle for a day.
+            Err(error) if error.code() == Code::SessionExpired => {
+                lent.begin_anew(&*self.env.random);
+                self.accepted(core_request(Some(lent.write), command)).await
+            }
+            done => done,
+        }
     }
 
     async fn accepted(&self, mut request: CoreRequest) -> Result<Outcome, ApiError> {

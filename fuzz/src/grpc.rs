@@ -99,7 +99,8 @@ impl Fleet {
         runtime.block_on(async {
             let mut client = v1::fleet_client::FleetClient::new(callers[0].clone());
             for _ in 0..600 {
-                let asked = client.get_status(v1::GetStatusRequest { stale: false }).await;
+                let asked =
+                    client.get_status(v1::GetStatusRequest { stale: false, brief: false }).await;
                 if asked.is_ok_and(|status| !status.get_ref().fleet_name.is_empty()) {
                     return;
                 }

@@ -1,6 +1,7 @@
 //! One error type for both ends of a call: a stable code, a sentence that says what to do, and
 //! the same two carried over gRPC as `ErrorInfo` with a retry hint.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -16,12 +17,20 @@ pub const ERROR_DOMAIN: &str = "strongroom";
 pub struct ApiError {
     code: Code,
     message: String,
+    /// For programs, as metadata of `ErrorInfo`.
+    fact: Option<Box<(&'static str, String)>>,
 }
 
 impl ApiError {
     /// An error of this code with a sentence for people.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), fact: None }
+    }
+
+    /// The same error with a value that programs at the other end need not read out of the sentence.
+    #[must_use]
+    pub fn with_fact(self, key: &'static str, value: impl ToString) -> Self {
+        Self { fact: Some(Box::new((key, value.to_string()))), ..self }
     }
     /// The stable code.
     #[must_use]
@@ -41,7 +50,7 @@ impl ApiError {
     /// The same error with words in front that say during what it happened.
     #[must_use]
     pub fn during(self, what: &str) -> Self {
-        Self { code: self.code, message: format!("{what}: {}", self.message) }
+        Self { message: format!("{what}: {}", self.message), ..self }
     }
 }
 
@@ -81,6 +90,7 @@ const fn grpc_code(code: Code) -> tonic::Code {
         Code::TooLarge | Code::NoSpace | Code::ResourceExhausted | Code::LimitReached => {
             tonic::Code::ResourceExhausted
         }
+        Code::UpdatesGone => tonic::Code::OutOfRange,
         Code::AlreadyExists => tonic::Code::AlreadyExists,
         Code::ClusterNotFound
         | Code::PointNotFound
@@ -94,7 +104,8 @@ const fn grpc_code(code: Code) -> tonic::Code {
 impl From<ApiError> for Status {
     fn from(error: ApiError) -> Self {
         let mut details = ErrorDetails::new();
-        details.set_error_info(error.code.as_str(), ERROR_DOMAIN, []);
+        let facts = error.fact.iter().map(|fact| (fact.0.to_owned(), fact.1.clone()));
+        details.set_error_info(error.code.as_str(), ERROR_DOMAIN, HashMap::from_iter(facts));
         if error.is_retryable() {
             details.set_retry_info(Some(Duration::from_millis(200)));
         }

@@ -83,6 +83,16 @@ struct Session {
     used_ms: u64,
 }
 
+impl Session {
+    fn new(env: &Env) -> Self {
+        Self {
+            id: SessionId::random(&*env.random),
+            sequence: 0,
+            used_ms: env.clock.elapsed_millis(),
+        }
+    }
+}
+
 /// Beside the memory of coordinators.
 const GENERATION: &str = "generation.met";
 
@@ -157,11 +167,7 @@ impl FleetClient {
         }
         let given = addresses.len();
         let known = addresses.iter().map(|address| known(&env, tls, address)).collect();
-        let session = Mutex::new(Session {
-            id: SessionId::random(&*env.random),
-            sequence: 0,
-            used_ms: env.clock.elapsed_millis(),
-        });
+        let session = Mutex::new(Session::new(&env));
         Ok(Self {
             fleet,
             env,
@@ -177,6 +183,28 @@ impl FleetClient {
             policy,
             session,
         })
+    }
+
+    /// For each coordinator that it knows: its address, and a client that asks that one alone, once.
+    #[must_use]
+    pub fn each_alone(&self) -> Vec<(Arc<str>, Self)> {
+        let alone = |known: &Known| Self {
+            env: self.env.clone(),
+            fleet: self.fleet,
+            tls: self.tls.clone(),
+            shown: AtomicU32::new(self.shown.load(Ordering::Relaxed)),
+            known: RwLock::new(vec![self::known(&self.env, &self.tls, &known.address)]),
+            given: 1,
+            memory: None,
+            newest: Mutex::new(*self.newest.lock().unwrap_or_else(PoisonError::into_inner)),
+            generation_file: None,
+            trouble: Mutex::default(),
+            preferred: AtomicUsize::new(0),
+            policy: RetryPolicy { total_timeout: Duration::ZERO, ..self.policy },
+            session: Mutex::new(Session::new(&self.env)),
+        };
+        let all = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        all.iter().map(|known| (known.address.clone(), alone(known))).collect()
     }
 
     /// The fleet that it asks.

@@ -11,6 +11,7 @@ pub mod generation;
 pub mod identity;
 pub mod local_socket;
 pub mod metric;
+pub mod pages;
 mod pinned;
 pub mod reload;
 pub mod renewal;

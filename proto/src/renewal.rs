@@ -139,7 +139,9 @@ pub async fn follow_authority(
 pub async fn look(client: &FleetClient) -> Result<Option<Authorities>, ApiError> {
     let said = client
         .call("asking for the certificate authority", |channel| async move {
-            EnrolmentClient::new(channel).get_authority(v1::GetAuthorityRequest {}).await
+            // Who has not moved on is of no interest here.
+            let request = v1::GetAuthorityRequest { page_size: 1, ..Default::default() };
+            EnrolmentClient::new(channel).get_authority(request).await
         })
         .await?;
     Ok((!said.root.is_empty()).then(|| said.into()))

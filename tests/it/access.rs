@@ -15,7 +15,11 @@ use tests::{Answer, Cli, Fleet, Party, RawCluster};
 use crate::restart::bundles_of;
 
 async fn status(party: &Party, address: &str) -> Result<v1::GetStatusResponse, ApiError> {
-    party.fleet(address).get_status(v1::GetStatusRequest { stale: false }).await.answer()
+    party
+        .fleet(address)
+        .get_status(v1::GetStatusRequest { stale: false, brief: false })
+        .await
+        .answer()
 }
 
 #[tokio::test]
@@ -197,7 +201,7 @@ async fn revoke_reaches_a_coordinator_that_was_cut_off_as_soon_as_it_hears_of_ot
     let bob = Who::Operator { name: "bob".to_owned(), role: Role::Viewer };
     let bob = Party::with(&fleet.pki.issue("operator-bob", bob));
     let stale = async |fleet: &Fleet| {
-        let request = v1::GetStatusRequest { stale: true };
+        let request = v1::GetStatusRequest { stale: true, brief: false };
         bob.fleet(&fleet.address(off)).get_status(request).await.answer()
     };
     stale(&fleet).await.expect("an operator");

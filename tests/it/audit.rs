@@ -89,7 +89,7 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
     let (viewer, admin) = (fleet.operator(Role::Viewer), fleet.operator(Role::Admin));
     // Refused before anything could reach the log, each through another node than it was said by.
     register_refused(&viewer, &fleet.address(3)).await;
-    let status = v1::GetStatusRequest { stale: false };
+    let status = v1::GetStatusRequest { stale: false, brief: false };
     let refused = harbour.party.fleet(&fleet.address(2)).get_status(status).await.answer();
     assert_refused("an agent's status", refused, Code::PermissionDenied, &["role viewer"]);
     // Refused by the state.
@@ -429,7 +429,7 @@ async fn audit_of_a_flood_of_refusals_is_a_few_entries() {
     assert!(after - before < 12, "{before} to {after}");
     // Who has no certificate is only counted.
     let nobody = Party::without_certificate(&fleet.pki.ca(), fleet.id);
-    let status = v1::GetStatusRequest { stale: true };
+    let status = v1::GetStatusRequest { stale: true, brief: false };
     for _ in 0..5 {
         let refused = nobody.fleet(&fleet.address(3)).get_status(status).await.answer();
         assert_refused("no certificate", refused, Code::Unauthenticated, &["certificate"]);

@@ -72,7 +72,7 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
         (fleet.hosts[0].text("tls/authority.pem"), fleet.hosts[0].text("tls/authority.key"));
     let thief = Party::with(&thief(&fleet, &stolen));
     let address = fleet.hosts[1].address().to_owned();
-    let request = v1::GetStatusRequest { stale: true };
+    let request = v1::GetStatusRequest { stale: true, brief: false };
     let mut open = thief.fleet(&address);
     open.get_status(request).await.answer().expect("a thief is an admin");
 

@@ -24,7 +24,8 @@ async fn connections_that_are_nearly_all_taken_are_a_finding_until_they_are_give
     let mut held = Vec::new();
     for _ in 0..MAX - 10 {
         let mut client = viewer.fleet(&fleet.address(3));
-        let asked = client.get_status(v1::GetStatusRequest { stale: true }).await.answer();
+        let asked =
+            client.get_status(v1::GetStatusRequest { stale: true, brief: false }).await.answer();
         asked.expect("there is a place left");
         held.push(client);
     }

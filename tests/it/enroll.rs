@@ -235,7 +235,7 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
 async fn tokens(fleet: &Founded) -> usize {
     let operator = Party::with(&fleet.admin());
     let mut client = EnrolmentClient::new(operator.channel(fleet.hosts[0].address()));
-    let request = v1::ListEnrolmentsRequest { stale: false };
+    let request = v1::ListEnrolmentsRequest { stale: false, ..Default::default() };
     client.list_enrolments(request).await.answer().expect("listed").tokens.len()
 }
 
@@ -362,7 +362,8 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     let refused = operate(&bob, &["status"]).await;
     refused.assert_refused("after it", Code::Unauthenticated, &["revoked or replaced"]);
     // The connection that was open is let nowhere either.
-    let refused = of_bob.fleet(&address).get_status(v1::GetStatusRequest { stale: true }).await;
+    let refused =
+        of_bob.fleet(&address).get_status(v1::GetStatusRequest { stale: true, brief: false }).await;
     assert_refused("stale too", refused.answer(), Code::Unauthenticated, &["revoked"]);
     let _ = operate(&ann, &["status"]).await.success();
     drop(stays);
@@ -427,7 +428,7 @@ async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
         open.push(watch(&bob, address).await);
     }
     let admin = Party::with(&fleet.admin());
-    let request = v1::GetStatusRequest { stale: false };
+    let request = v1::GetStatusRequest { stale: false, brief: false };
     let status = admin.fleet(&addresses[0]).get_status(request).await.answer().expect("a status");
     let follower = status.nodes.iter().find(|node| node.node_id != status.leader_id);
     let asked = &follower.expect("three nodes").address;

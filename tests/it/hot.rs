@@ -23,7 +23,7 @@ async fn hot_leadership_leaves_a_slow_disk_which_is_a_finding_until_it_is_fast_a
     let leader = until_in(Duration::from_secs(60), "another node leads", async || {
         inside.log_time(2).await;
         let viewer = inside.fleet.operator(Role::Viewer);
-        let request = v1::GetStatusRequest { stale: false };
+        let request = v1::GetStatusRequest { stale: false, brief: false };
         let status = viewer.fleet(&inside.fleet.address(2)).get_status(request).await.answer();
         let status = status.ok()?;
         assert!(status.time_frozen_since_ms == 0);
@@ -36,7 +36,7 @@ async fn hot_leadership_leaves_a_slow_disk_which_is_a_finding_until_it_is_fast_a
     until_in(Duration::from_secs(60), "the finding ends by itself", async || {
         inside.log_time(2).await;
         let viewer = inside.fleet.operator(Role::Viewer);
-        let request = v1::GetStatusRequest { stale: false };
+        let request = v1::GetStatusRequest { stale: false, brief: false };
         let status = viewer.fleet(&inside.fleet.address(2)).get_status(request).await.answer();
         status.ok().filter(|status| !stands(status, "disk-slow", 1)).map(drop)
     })

@@ -311,7 +311,7 @@ impl Inside {
                     continue;
                 }
                 let mut client = viewer.fleet(&self.fleet.address(node));
-                let request = v1::GetStatusRequest { stale: false };
+                let request = v1::GetStatusRequest { stale: false, brief: false };
                 if let Ok(status) = client.get_status(request).await.answer()
                     && is_so(&status)
                 {
@@ -327,7 +327,7 @@ impl Inside {
     pub(crate) async fn lead(&self, node: u64) {
         let admin = self.fleet.operator(Role::Admin);
         until_in(PATIENCE, "the node leads", async || {
-            let request = v1::TransferLeaderRequest { node_id: node };
+            let request = v1::TransferLeaderRequest { node_id: node, ..Default::default() };
             let mut client = admin.fleet(&self.fleet.address(node));
             client.transfer_leader(request).await.answer().ok()
         })
@@ -347,7 +347,7 @@ impl Inside {
             };
             let mut client = admin.fleet(&address);
             client.clear_finding(request).await.answer().ok()?;
-            let request = v1::GetStatusRequest { stale: false };
+            let request = v1::GetStatusRequest { stale: false, brief: false };
             client.get_status(request).await.answer().ok().map(|status| status.log_time_ms)
         })
         .await

@@ -264,7 +264,11 @@ async fn membership_bad_input_is_refused_with_what_to_do() {
     }
     // Only admins change who belongs to the fleet.
     let operator = fleet.operator(Role::Operator);
-    let request = v1::RemoveNodeRequest { write_id: Some(operator.write_id()), node_id: 3 };
+    let request = v1::RemoveNodeRequest {
+        write_id: Some(operator.write_id()),
+        node_id: 3,
+        ..Default::default()
+    };
     let refused = operator.fleet(&fleet.address(1)).remove_node(request).await.answer();
     tests::client::assert_refused("an operator", refused, Code::PermissionDenied, &["role admin"]);
     fleet.assert_quiet(&[]);

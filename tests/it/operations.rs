@@ -486,6 +486,7 @@ async fn operations_a_node_moves_while_writes_go_on() {
         write_id: Some(admin.write_id()),
         node_id: leader,
         address: "nowhere".to_owned(),
+        ..Default::default()
     };
     let refused = admin.fleet(&address).move_node(request).await.answer();
     tests::client::assert_refused("no address", refused, Code::InvalidArgument, &["host:port"]);

@@ -119,7 +119,7 @@ async fn assert_alone(fleet: &Fleet, cluster: &RawCluster, survivor: u64) {
     let stale = stale.expect("a stale read needs nobody else");
     assert!(stale.read.expect("every answer says how it was read").stale);
     assert_eq!(stale.point.expect("a point").sequence, cluster.head_sequence());
-    let request = v1::GetStatusRequest { stale: true };
+    let request = v1::GetStatusRequest { stale: true, brief: false };
     let status = viewer.fleet(&address).get_status(request).await.answer().expect("a stale read");
     assert!(status.read.expect("every answer says how it was read").stale);
     let reachable: Vec<u64> =

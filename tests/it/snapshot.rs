@@ -153,7 +153,7 @@ async fn invariant_s1_a_leader_paused_past_an_election_seals_nothing() {
         let viewer = fleet.operator(Role::Viewer);
         until_so("another leads", async || {
             let mut client = viewer.fleet(&fleet.address(others[0]));
-            let request = proto::v1::GetStatusRequest { stale: true };
+            let request = proto::v1::GetStatusRequest { stale: true, brief: false };
             let status = client.get_status(request).await.answer();
             status.is_ok_and(|s| s.leader_id != leader && s.leader_id != 0)
         })
@@ -187,7 +187,11 @@ async fn invariant_s1_a_new_leader_first_applies_what_was_acknowledged_before_it
     RawCluster::register(&inside.fleet, "late").await;
     let admin = inside.fleet.operator(Role::Admin);
     let mut client = admin.fleet(&inside.fleet.address(1));
-    client.transfer_leader(v1::TransferLeaderRequest { node_id: 2 }).await.answer().expect("done");
+    client
+        .transfer_leader(v1::TransferLeaderRequest { node_id: 2, ..Default::default() })
+        .await
+        .answer()
+        .expect("done");
     let client = admin.everywhere(vec![inside.fleet.address(2)]);
     let mut saving = tokio::spawn(async move { tests::sim::snapshot::save(&client).await });
     let hasty = tokio::time::timeout(Duration::from_secs(1), &mut saving).await;

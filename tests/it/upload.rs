@@ -216,13 +216,13 @@ async fn makes_no_sense(fleet: &Fleet, cluster: &RawCluster) {
     let refused = backup.open_agent_session(short).await.answer();
     assert_refused("a short id", refused, Code::InvalidArgument, &["instance_id", "16 bytes"]);
     let unnumbered = v1::OpenUploadRequest {
-        write_id: None,
+        write_id: Some(v1::WriteId::default()),
         epoch: cluster.epoch,
         parent_sequence: cluster.head_sequence(),
         ttl_ms: 1000,
     };
     let refused = backup.open_upload(unnumbered).await.answer();
-    assert_refused("no write id", refused, Code::InvalidArgument, &["write_id"]);
+    assert_refused("an empty write id", refused, Code::InvalidArgument, &["write_id"]);
     let eternal = v1::OpenUploadRequest {
         write_id: Some(cluster.party.write_id()),
         epoch: cluster.epoch,

@@ -235,7 +235,10 @@ impl Fleet {
         let node = self.node_mut(id);
         until(&format!("node {id} serves"), async || {
             node.require_running();
-            let asked = client.get_status(v1::GetStatusRequest { stale: false }).await.answer();
+            let asked = client
+                .get_status(v1::GetStatusRequest { stale: false, brief: false })
+                .await
+                .answer();
             asked.ok().filter(|status| !status.fleet_name.is_empty()).map(drop)
         })
         .await;
@@ -324,7 +327,11 @@ impl Fleet {
     pub async fn status(&self, id: u64) -> v1::GetStatusResponse {
         let mut client = self.operator(Role::Viewer).fleet(&self.address(id));
         until(&format!("node {id} gives the status"), async || {
-            match client.get_status(v1::GetStatusRequest { stale: false }).await.answer() {
+            match client
+                .get_status(v1::GetStatusRequest { stale: false, brief: false })
+                .await
+                .answer()
+            {
                 Ok(status) => Some(status),
                 Err(error) if error.is_retryable() => None,
                 Err(error) => panic!("status of node {id}: {}: {error}", error.code()),
@@ -342,7 +349,7 @@ impl Fleet {
             let mut leaders = Vec::new();
             for id in &running {
                 let mut client = viewer.fleet(&self.address(*id));
-                let request = v1::GetStatusRequest { stale: true };
+                let request = v1::GetStatusRequest { stale: true, brief: false };
                 let status = client.get_status(request).await.answer().ok()?;
                 leaders.push(status.leader_id);
             }
@@ -357,7 +364,7 @@ impl Fleet {
     pub async fn lead(&self, id: u64) {
         let admin = self.operator(Role::Admin);
         until(&format!("node {id} leads"), async || {
-            let request = v1::TransferLeaderRequest { node_id: id };
+            let request = v1::TransferLeaderRequest { node_id: id, ..Default::default() };
             // Whoever is asked while there is no leader is asked again.
             let _ = admin.fleet(&self.address(id)).transfer_leader(request).await.answer();
             (self.leader().await == id).then_some(())

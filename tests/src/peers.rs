@@ -12,10 +12,14 @@ use crate::binary::workspace;
 const ALL: [&str; 3] = ["etcd", "kube-apiserver", "kube-controller-manager"];
 
 fn find(arguments: &[&str]) -> Result<String, String> {
-    let found = Command::new(workspace().join("tests/peers/find"))
+    script("tests/peers/find", arguments)
+}
+
+fn script(path: &str, arguments: &[&str]) -> Result<String, String> {
+    let found = Command::new(workspace().join(path))
         .args(arguments)
         .output()
-        .map_err(|error| format!("tests/peers/find cannot be run: {error}"))?;
+        .map_err(|error| format!("{path} cannot be run: {error}"))?;
     if found.status.success() {
         return Ok(String::from_utf8_lossy(&found.stdout).trim().to_owned());
     }
@@ -72,4 +76,20 @@ pub fn server(name: &str, version: &str) -> Result<PathBuf, String> {
         .exists()
         .then_some(program)
         .ok_or(format!("{name} {version} is missing: tests/peers/servers installs it"))
+}
+
+/// Whether the example clients can be made ready here.
+///
+/// # Errors
+/// In words why not.
+pub fn clients_available() -> Result<(), String> {
+    script("tests/peers/clients", &["--try"]).map(drop)
+}
+
+/// What runs the example client in `python` or `go`; made ready once on a machine.
+///
+/// # Errors
+/// In words why it cannot be had here.
+pub fn client(language: &str) -> Result<PathBuf, String> {
+    script("tests/peers/clients", &[language]).map(PathBuf::from)
 }

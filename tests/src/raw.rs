@@ -522,7 +522,7 @@ pub async fn read_bundle(
 /// # Panics
 /// When the stream ends without a report.
 pub async fn scrub(party: &Party, address: &str) -> Result<v1::ScrubProgress, ApiError> {
-    let request = v1::ScrubNodeRequest { node_id: 0 };
+    let request = v1::ScrubNodeRequest { node_id: 0, ..Default::default() };
     let mut stream = party.fleet(address).scrub_node(request).await.answer()?;
     let mut last = None;
     while let Some(message) = stream.message().await.map_err(ApiError::from)? {

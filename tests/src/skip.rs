@@ -33,7 +33,7 @@ fn servers() -> Result<(), String> {
 }
 
 /// What some tests need beyond a Linux machine, each there or in words why not.
-pub fn conditions() -> [Result<(), String>; 13] {
+pub fn conditions() -> [Result<(), String>; 14] {
     let here = tempfile::tempdir().expect("a directory can be made");
     [
         kube_prometheus().map(drop).ok_or_else(|| {
@@ -59,6 +59,7 @@ pub fn conditions() -> [Result<(), String>; 13] {
         restic().map_err(|why| format!("retention_keeps_what_real_restic_keeps: {why}")),
         shells().map_err(|why| format!("shells_complete_*, package_*: {why}")),
         crate::s3::minio_program().map(drop).map_err(|why| format!("bucket_of_minio_*: {why}")),
+        crate::peers::clients_available().map_err(|why| format!("grpc_clients_*: {why}")),
         systemd_analyze().map_err(|why| format!("units_are_accepted_*: {why}")),
         crate::prometheus::available()
             .map_err(|why| format!("alerts_*, dashboards_promtool_*: {why}")),

@@ -93,7 +93,7 @@ impl Engine {
         let found = self
             .client
             .call("asking what is wanted of the keys", |channel| async move {
-                let request = v1::GetKeyStatusRequest { stale: false };
+                let request = v1::GetKeyStatusRequest::default();
                 KeysClient::new(channel).get_key_status(request).await
             })
             .await?;

@@ -47,11 +47,10 @@ impl Engine {
     }
 
     async fn owed(&self) -> Result<Vec<v1::OwedKeyBundle>, BackupError> {
-        let request = v1::GetKeyStatusRequest { stale: false };
         let response = self
             .client
             .call("asking which wraps are owed", |channel| async move {
-                KeysClient::new(channel).get_key_status(request).await
+                KeysClient::new(channel).get_key_status(v1::GetKeyStatusRequest::default()).await
             })
             .await?;
         Ok(response.owed.into_iter().flat_map(|owed| owed.key_bundles).collect())

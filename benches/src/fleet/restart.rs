@@ -46,7 +46,8 @@ async fn answers(fleet: &Fleet, node: usize, began: Instant) -> Result<()> {
         interrupt::check()?;
         let (channel, _) = fleet.client(vec![address.clone()])?.channel();
         let mut client = v1::fleet_client::FleetClient::new(channel);
-        let asked = client.list_clusters(v1::ListClustersRequest { stale: false });
+        let asked =
+            client.list_clusters(v1::ListClustersRequest { stale: false, ..Default::default() });
         if matches!(tokio::time::timeout(Duration::from_secs(1), asked).await, Ok(Ok(_))) {
             return Ok(());
         }

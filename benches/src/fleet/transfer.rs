@@ -70,14 +70,18 @@ async fn one(fleet: &Fleet, leader: usize) -> Result<Duration> {
 
 async fn transfer(fleet: &Fleet, to: u64) -> Result<()> {
     let operator = fleet.client(fleet.addresses())?;
-    let request = v1::TransferLeaderRequest { node_id: to };
+    let request = v1::TransferLeaderRequest { node_id: to, ..Default::default() };
     let started = Instant::now();
     loop {
-        let moved = operator
-            .call("moving the leadership", |channel| async move {
-                v1::fleet_client::FleetClient::new(channel).transfer_leader(request).await
-            })
-            .await;
+        let moved =
+            operator
+                .call("moving the leadership", |channel| {
+                    let request = request.clone();
+                    async move {
+                        v1::fleet_client::FleetClient::new(channel).transfer_leader(request).await
+                    }
+                })
+                .await;
         match moved {
             Ok(_) => return Ok(()),
             // It lags a little behind, having been the leader of the run before.

@@ -18,6 +18,7 @@ use super::state::State;
 use super::wait;
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::listing;
 
 /// A first election, or one after a kill, takes a few seconds on a busy machine.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
@@ -211,9 +212,5 @@ impl Fleet {
 }
 
 async fn status(client: &FleetClient) -> Result<v1::GetStatusResponse> {
-    let answer = client.call("asking for the fleet's status", |channel| async move {
-        let mut fleet = v1::fleet_client::FleetClient::new(channel);
-        fleet.get_status(v1::GetStatusRequest { stale: false }).await
-    });
-    Ok(answer.await?)
+    listing::status(client, false).await
 }

@@ -295,10 +295,12 @@ async fn verify_fleet(
 ) -> Result<VerifiedView> {
     let (operator, client) = operator::connect(context)?;
     let slow = operator.connect_for(context, VERIFY_TIMEOUT)?;
-    let request = v1::VerifyAuditRequest { node_id: arguments.node.unwrap_or(0) };
+    let request =
+        v1::VerifyAuditRequest { node_id: arguments.node.unwrap_or(0), ..Default::default() };
     let answer = slow
-        .call("verifying the audit log", |channel| async move {
-            AuditClient::new(channel).verify_audit(request).await
+        .call("verifying the audit log", |channel| {
+            let request = request.clone();
+            async move { AuditClient::new(channel).verify_audit(request).await }
         })
         .await?;
     let head = answer.head.as_ref().map(PlaceView::from);

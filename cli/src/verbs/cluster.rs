@@ -17,6 +17,7 @@ use proto_types::{ClusterId, Code, SigningPublicKey, check_cluster_name};
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::views::{ClusterView, cluster_rows};
 use crate::{key_files, operator};
 
@@ -167,13 +168,8 @@ async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    let stale = arguments.stale;
-    let answer = client
-        .call("listing the clusters", |channel| async move {
-            FleetClient::new(channel).list_clusters(v1::ListClustersRequest { stale }).await
-        })
-        .await?;
-    let views: Vec<ClusterView> = answer.clusters.iter().map(ClusterView::from).collect();
+    let clusters = listing::clusters(&client, arguments.stale).await?;
+    let views: Vec<ClusterView> = clusters.iter().map(ClusterView::from).collect();
     context.screen.show(&views, |views| cluster_rows(views))
 }
 

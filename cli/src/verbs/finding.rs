@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::operator;
 use crate::views::{FindingView, finding_rows};
 
@@ -60,7 +61,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    let status = status(&client, arguments.stale).await?;
+    let status = listing::status(&client, arguments.stale).await?;
     let views: Vec<FindingView> = status.findings.iter().map(FindingView::from).collect();
     context.screen.show(&views, |views| match views.is_empty() {
         true => "no findings\n".to_owned(),
@@ -76,7 +77,7 @@ async fn clear(arguments: &ClearArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
     // The fleet answers a clear with nothing, whether there was anything to clear or not. A
     // confirmed read before it tells a mistyped kind from one that is dealt with.
-    let status = status(&client, false).await?;
+    let status = listing::status(&client, false).await?;
     let found = chosen(&status, arguments)?;
     let request = v1::ClearFindingRequest {
         write_id: Some(client.next_write_id()),
@@ -84,6 +85,7 @@ async fn clear(arguments: &ClearArgs, context: &Context) -> Result<()> {
         node_id: found.node_id,
         kind: found.kind.clone(),
         subject: found.subject.clone(),
+        ..Default::default()
     };
     client
         .call("clearing the finding", |channel| {
@@ -99,16 +101,6 @@ async fn clear(arguments: &ClearArgs, context: &Context) -> Result<()> {
             plain(&cleared.message)
         )
     })
-}
-
-async fn status(
-    client: &proto::fleet_client::FleetClient,
-    stale: bool,
-) -> Result<v1::GetStatusResponse> {
-    let asked = client.call("asking for the findings", |channel| async move {
-        FleetClient::new(channel).get_status(v1::GetStatusRequest { stale }).await
-    });
-    Ok(asked.await?)
 }
 
 /// The finding that the arguments name; where there is none, what there is instead.

@@ -137,7 +137,9 @@ async fn scrub_one(
 ) -> Result<ScrubView> {
     let mut stream = client
         .call("starting the scrub", |channel| async move {
-            FleetClient::new(channel).scrub_node(v1::ScrubNodeRequest { node_id }).await
+            FleetClient::new(channel)
+                .scrub_node(v1::ScrubNodeRequest { node_id, ..Default::default() })
+                .await
         })
         .await?;
     let bar = context.screen.count_bar();

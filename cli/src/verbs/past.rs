@@ -18,6 +18,7 @@ use proto_types::{Code, LogTime, Sequence};
 use super::opening::{PointKey, to_look_at};
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::operator::{self, Operator};
 use crate::output::count;
 
@@ -97,11 +98,7 @@ impl Fleet {
     }
 
     pub(crate) async fn clusters(&self) -> Result<Vec<v1::Cluster>> {
-        let listing = self.client.call("listing the clusters", |channel| async move {
-            let request = v1::ListClustersRequest { stale: false };
-            v1::fleet_client::FleetClient::new(channel).list_clusters(request).await
-        });
-        Ok(listing.await?.clusters)
+        listing::clusters(&self.client, false).await
     }
 
     /// The points of a cluster, newest first; with `since` back to the first that is older.

@@ -12,6 +12,9 @@ use super::{ClusterView, PointView, revoked_line, size, time};
 use crate::output::{Rows, count};
 use crate::when;
 
+/// Rows of clusters that leave room on a screen for what stands above them.
+const CLUSTERS_SHOWN_MAX: usize = 20;
+
 /// Something a person should know.
 #[derive(Debug, Clone, Serialize)]
 pub struct FindingView {
@@ -341,12 +344,12 @@ fn cluster_status(status: &v1::ClusterStatus) -> ClusterStatusView {
 }
 
 impl StatusView {
-    /// The answer for people.
+    /// The fleet, its coordinators and its clusters for people; with `all` however many those are.
     ///
     /// `now` is this machine's clock: the log's own time stands still while nothing is committed,
     /// and ages by it would make old backups look fresh.
     #[must_use]
-    pub fn describe(&self, zone: &TimeZone, now: LogTime) -> String {
+    pub fn describe(&self, zone: &TimeZone, now: LogTime, all: bool) -> String {
         let now = now.max(LogTime::from_millis(self.log_time_ms));
         let leader = match self.leader_id {
             Some(leader) => {
@@ -373,14 +376,12 @@ impl StatusView {
             text.push_str(&format!("time         frozen since {since}: the clocks jumped\n"));
         }
         if self.stale {
-            text.push_str("stale        not confirmed by a majority, as was asked\n");
+            text.push_str("stale        not confirmed by a majority\n");
         }
         text.push('\n');
         text.push_str(&self.node_rows());
         text.push('\n');
-        text.push_str(&self.cluster_rows(zone, now));
-        text.push('\n');
-        text.push_str(&self.finding_lines(zone));
+        text.push_str(&self.cluster_rows(zone, now, all));
         text
     }
 
@@ -468,7 +469,10 @@ impl StatusView {
         )
     }
 
-    fn cluster_rows(&self, zone: &TimeZone, now: LogTime) -> String {
+    fn cluster_rows(&self, zone: &TimeZone, now: LogTime, all: bool) -> String {
+        if self.restoring && self.clusters.is_empty() {
+            return "no clusters until `strongroom snapshot restore` is done\n".to_owned();
+        }
         if self.clusters.is_empty() {
             return "no cluster is enrolled: `strongroom cluster enroll NAME` makes a token for its agent\n".to_owned();
         }
@@ -482,7 +486,19 @@ impl StatusView {
             "POINTS",
             "STORED",
         ]);
-        for status in &self.clusters {
+        let mut shown: Vec<&ClusterStatusView> = self.clusters.iter().collect();
+        shown.sort_by_key(|status| &status.cluster.name);
+        let mut cut = String::new();
+        if !all && shown.len() > CLUSTERS_SHOWN_MAX {
+            cut = format!(
+                "these are the {CLUSTERS_SHOWN_MAX} of {} clusters whose proved points are oldest: \
+                 `strongroom status --all` shows all\n",
+                shown.len()
+            );
+            shown.sort_by_key(|status| (status.cluster.revoked, status.good_ms()));
+            shown.truncate(CLUSTERS_SHOWN_MAX);
+        }
+        for status in shown {
             let newest = match &status.newest {
                 Some(point) => {
                     let committed = LogTime::from_millis(point.committed_ms);
@@ -510,26 +526,7 @@ impl StatusView {
         let revoked = self.clusters.iter().map(|status| &status.cluster).filter(|c| c.revoked);
         let revoked: Vec<&str> = revoked.map(|cluster| &*cluster.name).collect();
         let line = revoked_line(&revoked).map(|line| line + "\n");
-        rows.render() + &line.unwrap_or_default()
-    }
-
-    fn finding_lines(&self, zone: &TimeZone) -> String {
-        if self.findings.is_empty() {
-            return "no findings\n".to_owned();
-        }
-        let findings = count(self.findings.len() as u64, "finding");
-        let mut text = format!("{findings} (`strongroom explain KIND` says more of each)\n");
-        for finding in &self.findings {
-            text.push_str(&format!(
-                "  {} {}, since {}: {}\n    help: {}\n",
-                finding.severity,
-                plain(&finding.name()),
-                when::local(LogTime::from_millis(finding.since_ms), zone),
-                plain(&finding.message),
-                plain(&finding.remedy)
-            ));
-        }
-        text
+        rows.render() + &cut + &line.unwrap_or_default()
     }
 }
 
@@ -557,11 +554,11 @@ mod tests {
             clusters: vec![status],
             ..v1::GetStatusResponse::default()
         });
-        let text = view.describe(&TimeZone::UTC, LogTime::from_millis(1_000_000 + 7_200_000));
+        let text =
+            view.describe(&TimeZone::UTC, LogTime::from_millis(1_000_000 + 7_200_000), false);
         let line = text.lines().find(|line| line.starts_with("harbour")).unwrap();
         assert!(line.contains("harbour@7") && line.contains(" 2h "), "{text}");
         assert!(text.contains("leader       none"), "{text}");
-        assert!(text.ends_with("no findings\n"), "{text}");
     }
 
     #[test]
@@ -573,7 +570,10 @@ mod tests {
         let of = |clusters| {
             let view = StatusView::from(&v1::GetStatusResponse { clusters, ..Default::default() });
             let listed: Vec<_> = view.clusters.iter().map(|c| c.cluster.clone()).collect();
-            [view.describe(&TimeZone::UTC, LogTime::ZERO), crate::views::cluster_rows(&listed)]
+            [
+                view.describe(&TimeZone::UTC, LogTime::ZERO, false),
+                crate::views::cluster_rows(&listed),
+            ]
         };
         for text in of(vec![cluster("harbour", true), cluster("quay", false)]) {
             let is_revoked = |name: &str| {
@@ -646,7 +646,7 @@ mod tests {
             findings: vec![finding],
             ..v1::GetStatusResponse::default()
         });
-        let text = view.describe(&TimeZone::UTC, LogTime::ZERO);
+        let text = view.describe(&TimeZone::UTC, LogTime::ZERO, false);
         assert!(!text.lines().any(|line| line.trim_start().starts_with("no findings")), "{text}");
         assert!(!text.contains('\u{1b}'), "{text:?}");
     }
@@ -673,7 +673,7 @@ mod tests {
             ..v1::GetStatusResponse::default()
         });
         assert_eq!(view.nodes[1].lag, 3);
-        let text = view.describe(&TimeZone::UTC, LogTime::ZERO);
+        let text = view.describe(&TimeZone::UTC, LogTime::ZERO, false);
         let cells = |name: &str| -> Vec<String> {
             let line =
                 text.lines().find(|line| line.split_whitespace().nth(1) == Some(name)).unwrap();

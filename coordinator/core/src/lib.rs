@@ -44,6 +44,7 @@ mod state;
 mod succession;
 mod time;
 mod topic;
+mod updates;
 mod uploads;
 mod voters;
 
@@ -93,4 +94,5 @@ pub use rows::{
 pub use state::State;
 pub use succession::{FormerAuthority, SucceedAuthority};
 pub use topic::Topic;
+pub use updates::{Happened, LogId, Update, Watched};
 pub use voters::{Voters, majority};

@@ -30,6 +30,7 @@ use super::passed_over::PassedOver;
 use super::snapshot_data::SnapshotData;
 use crate::audit::Book;
 use crate::config::Member;
+use crate::feed::{Entry, Feed};
 use crate::keeper::Carried;
 use crate::opening::Witness;
 use crate::telemetry;
@@ -50,6 +51,7 @@ pub(crate) struct StateMachine {
     snapshots: SnapshotStore,
     home: DataDir,
     book: Book,
+    feed: Feed,
     carried: Carried,
     passed_over: PassedOver,
     level_max: Level,
@@ -129,6 +131,7 @@ impl StateMachine {
             env,
             snapshots,
             book: Book::new(home.clone()),
+            feed: Feed::default(),
             home,
             carried,
             level_max,
@@ -162,6 +165,11 @@ impl StateMachine {
     /// This node's part of the audit log.
     pub(crate) fn book(&self) -> Book {
         self.book.clone()
+    }
+
+    /// What the last entries did.
+    pub(crate) fn feed(&self) -> Feed {
+        self.feed.clone()
     }
 
     /// Every state as it is applied, the newest only.
@@ -216,7 +224,18 @@ impl StateMachine {
         }
         let voters = &self.nodes.0;
         let context = LogContext { index: LogIndex::new(index), voters };
+        let before = self.state.watched();
         let applied = apply(&mut self.state, &request, &context);
+        match before.updates(&self.state) {
+            Some(updates) => {
+                self.feed.push(Entry {
+                    index: context.index,
+                    time: self.state.log_time(),
+                    updates,
+                });
+            }
+            None => self.feed.begin_after(context.index),
+        }
         for event in &applied.events {
             if let Event::RecoveredByForce { node, number } = event {
                 tracing::warn!(event = "recovered_by_force", node = node.get(), number, index);
@@ -362,6 +381,7 @@ impl RaftStateMachine<C> for StateMachine {
         self.set_membership(meta.last_membership.clone());
         // One of the entries that it stands for may have done it.
         self.time_set_at = LogIndex::new(meta.last_log_id.map_or(0, |id| id.index()));
+        self.feed.begin_after(self.time_set_at);
         self.publish();
         drop(kept);
         Ok(())

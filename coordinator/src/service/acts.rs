@@ -10,7 +10,8 @@ use proto::{ApiError, v1};
 use proto_types::{ClusterId, Code, LogIndex, LogTime, Sequence};
 use tonic::{Request, Response, Status};
 
-use super::fleet::cluster_by_name;
+use super::chosen::{self, Choice};
+use super::pages::{Page, Place, Wanted};
 use super::{Shared, convert};
 
 /// What an agent overwrites is held for a week; its clock may be off.
@@ -26,7 +27,7 @@ impl Shared {
     ) -> Result<v1::RequestActResponse, ApiError> {
         let what = match (message.delete_cluster.as_str(), message.shorten_delay_ms) {
             (name, 0) if !name.is_empty() => {
-                let cluster = cluster_by_name(&self.view(false).await?, name)?.id;
+                let cluster = chosen::cluster(&self.view(false).await?.state, name)?.id;
                 DelayedAct::DeleteCluster { cluster }
             }
             ("", delay_ms) if delay_ms > 0 => DelayedAct::ShortenDelay { delay_ms },
@@ -63,7 +64,7 @@ impl Shared {
         agent_of: Option<ClusterId>,
     ) -> Result<v1::HoldPointResponse, ApiError> {
         let view = self.view(false).await?;
-        let found = cluster_by_name(&view, &message.cluster_name);
+        let found = chosen::cluster(&view.state, &message.cluster_name);
         let cluster = match agent_of {
             None => found?,
             Some(own) => {
@@ -124,21 +125,21 @@ fn waiting(state: &State, act: LogIndex, row: &DelayedRow, now: LogTime) -> v1::
     }
 }
 
-fn holds(state: &State, now: LogTime) -> Vec<v1::HeldPoint> {
-    let of = |cluster: &coordinator_core::Cluster| {
-        let (id, name) = (convert::bytes_of(cluster.id.as_bytes()), cluster.name.clone());
+fn holds(
+    state: &State,
+    now: LogTime,
+    request: &v1::ListHoldsRequest,
+) -> Result<Page<v1::HeldPoint>, ApiError> {
+    let wanted = Wanted::or_all(request)?;
+    let choice = Choice::of(state, &request.cluster, &request.selector)?;
+    let rows = choice.clusters(state).flat_map(|cluster| {
         let held = state.holds_of(&cluster.id).filter(|(_, hold)| hold.until > now);
-        let held = held.map(move |(sequence, hold)| v1::HeldPoint {
-            cluster_id: id.clone(),
-            cluster: name.clone(),
-            sequence: sequence.get(),
-            until_ms: hold.until.as_millis(),
-            by: hold.by.clone(),
-            since_ms: hold.since.as_millis(),
-        });
-        held.collect::<Vec<_>>()
-    };
-    state.clusters().flat_map(of).collect()
+        held.map(move |(sequence, hold)| {
+            let place = Place::default().id(cluster.id.as_bytes()).number(sequence.get());
+            (place, (cluster, sequence, hold))
+        })
+    });
+    Ok(wanted.cut(rows, |(cluster, sequence, hold)| convert::hold(cluster, sequence, hold)))
 }
 
 fn erased(state: &State, act: LogIndex, row: &Erasure) -> v1::ErasedKeys {
@@ -188,8 +189,13 @@ impl Acts for ActsService {
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let now = self.0.raft.log_time_now().await;
-            let holds = holds(&view.state, now);
-            Ok(v1::ListHoldsResponse { read: Some(self.0.read_info(&view, stale)), holds })
+            let page = holds(&view.state, now, request.get_ref())?;
+            Ok(v1::ListHoldsResponse {
+                read: Some(self.0.read_info(&view, stale)),
+                holds: page.rows,
+                next_page_token: page.next_token,
+                total_size: Some(page.total),
+            })
         };
         self.0.answer("ListHolds", work).await
     }

@@ -354,7 +354,9 @@ impl Audit for AuditService {
     ) -> Result<Response<v1::VerifyAuditResponse>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("verify the audit log", Role::Viewer)?;
-            self.0.verify_audit(request.get_ref().node_id).await
+            let message = request.get_ref();
+            let node = self.0.node(message.node_id, &message.node_name).await?;
+            self.0.verify_audit(node.get()).await
         };
         self.0.answer("VerifyAudit", work).await
     }

@@ -6,7 +6,8 @@ use proto::succession::{Authorities, FormerRoot, follow};
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
-use super::{Shared, convert, members};
+use super::pages::Wanted;
+use super::{Shared, convert, enrolled, members};
 use crate::auth::Caller;
 use crate::succession;
 
@@ -14,6 +15,7 @@ impl Shared {
     pub(super) async fn get_authority(
         &self,
         caller: &Caller,
+        request: &v1::GetAuthorityRequest,
     ) -> Result<v1::GetAuthorityResponse, ApiError> {
         let view = self.raft.local();
         let state = &view.state;
@@ -32,11 +34,15 @@ impl Shared {
         });
         let is_operator = caller.operator("see who has moved on", Role::Viewer).is_ok();
         let left = if is_operator { self.left() } else { Vec::new() };
+        let left = left.into_iter().map(|party| (enrolled::place(&party), party));
+        let page = Wanted::or_all(request)?.cut(left, |party| party);
         Ok(v1::GetAuthorityResponse {
             number,
             root: root.into(),
             former: former.collect(),
-            left,
+            left: page.rows,
+            next_page_token: page.next_token,
+            total_size: Some(page.total),
             ends_ms: own.ends().as_millis(),
         })
     }

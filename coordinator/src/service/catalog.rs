@@ -1,12 +1,14 @@
 //! Reading recovery points and their sealed bytes.
 
-use coordinator_core::{Command, EndReadLease, OpenReadLease, Outcome, PointRow, RenewLease};
+use coordinator_core::{
+    Command, EndReadLease, OpenReadLease, Outcome, PointRow, RenewLease, State,
+};
 use proto::v1::catalog_server::Catalog;
 use proto::{ApiError, v1};
 use proto_types::{Code, LeaseId, LogIndex, LogTime, Sequence};
 use tonic::{Request, Response, Status};
 
-use super::fleet::cluster_by_name;
+use super::chosen::{self, Choice};
 use super::{ReceiverStreamOf, Shared, convert};
 use crate::auth::Caller;
 use crate::raft::Published;
@@ -46,6 +48,13 @@ fn page_token(token: &str) -> Result<Option<(u32, LogIndex)>, ApiError> {
     })
 }
 
+fn is_wanted(state: &State, row: &PointRow, request: &v1::ListPointsRequest) -> bool {
+    let committed = row.committed.as_millis();
+    committed >= request.since_ms
+        && (request.until_ms == 0 || committed <= request.until_ms)
+        && (!request.proved_only || (row.is_proved() && state.absent_of(row) == 0))
+}
+
 fn find<'a>(
     view: &'a Published,
     cluster: &coordinator_core::Cluster,
@@ -82,28 +91,38 @@ impl CatalogService {
         let look = self.0.keeper.look_into_bucket().await;
         let view = self.0.view(message.stale).await?;
         let state = &view.state;
-        let clusters: Vec<_> = if message.cluster_name.is_empty() {
-            let only = caller.restricted_to();
-            state.clusters().filter(|c| only.is_none_or(|id| id == c.id)).collect()
-        } else {
-            vec![cluster_by_name(&view, &message.cluster_name)?]
-        };
-        let before = page_token(&message.page_token)?;
+        let named = &message.cluster_name;
+        let named = (!named.is_empty()).then(|| chosen::cluster(state, named)).transpose()?;
+        let one = named.map(|cluster| cluster.id).or(caller.restricted_to());
+        if let Some(one) = one {
+            caller.reader_of(one)?;
+        }
+        let choice = Choice::new(one, &message.selector)?;
+        let last = page_token(&message.page_token)?;
         let mut rows = Vec::new();
         let mut revoked_clusters = Vec::new();
-        for cluster in clusters {
+        for cluster in choice.clusters(state) {
             caller.reader_of(cluster.id)?;
             if convert::is_revoked(state, cluster) {
                 revoked_clusters.push(cluster.name.clone());
             }
-            let older =
-                state.points(&cluster.id).filter(|row| before.is_none_or(|b| row.place() < b));
-            rows.extend(older.map(|row| (row, cluster)));
+            let wanted = state.points(&cluster.id).filter(|row| is_wanted(state, row, &message));
+            rows.extend(wanted.map(|row| (row, cluster)));
         }
+        let total_size = Some(rows.len() as u64);
         // The order of commits, over restores of the fleet as well.
-        rows.sort_unstable_by_key(|(row, _)| std::cmp::Reverse(row.place()));
-        let more = rows.len() > page_size(message.page_size);
-        rows.truncate(page_size(message.page_size));
+        let order = |one: (u32, LogIndex), other: (u32, LogIndex)| match message.oldest_first {
+            true => one.cmp(&other),
+            false => other.cmp(&one),
+        };
+        rows.retain(|(row, _)| last.is_none_or(|last| order(last, row.place()).is_lt()));
+        let size = page_size(message.page_size);
+        let more = rows.len() > size;
+        if more {
+            rows.select_nth_unstable_by(size, |one, other| order(one.0.place(), other.0.place()));
+            rows.truncate(size);
+        }
+        rows.sort_unstable_by(|one, other| order(one.0.place(), other.0.place()));
         let next_page_token = match rows.last() {
             Some((last, _)) if more => format!("{}.{}", last.generation, last.index),
             Some(_) | None => String::new(),
@@ -118,6 +137,7 @@ impl CatalogService {
                 .collect(),
             next_page_token,
             revoked_clusters,
+            total_size,
         })
     }
 
@@ -128,7 +148,7 @@ impl CatalogService {
     ) -> Result<v1::GetPointResponse, ApiError> {
         let look = self.0.keeper.look_into_bucket().await;
         let view = self.0.view(message.stale).await?;
-        let cluster = cluster_by_name(&view, &message.cluster_name)?;
+        let cluster = chosen::cluster(&view.state, &message.cluster_name)?;
         caller.reader_of(cluster.id)?;
         let which = message.which.ok_or_else(|| {
             convert::invalid("which point: give a number, a time, or ask for the newest")
@@ -153,7 +173,7 @@ impl CatalogService {
         message: v1::OpenReadLeaseRequest,
     ) -> Result<v1::OpenReadLeaseResponse, ApiError> {
         let view = self.0.view(false).await?;
-        let cluster = cluster_by_name(&view, &message.cluster_name)?;
+        let cluster = chosen::cluster(&view.state, &message.cluster_name)?;
         caller.reader_of(cluster.id)?;
         let command = Command::OpenReadLease(OpenReadLease {
             lease: LeaseId::random(&*self.0.env.random),

@@ -1,14 +1,14 @@
 //! Between the state's rows and the protocol's messages. Nothing is decided here.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use coordinator_core::{
-    Cluster, Finding, FindingKey, PartyId, PartyRow, PointRow, Proof, ProofState, ReadPurpose,
-    Scope, State,
+    Cluster, Finding, FindingKey, Hold, PartyId, PartyRow, PointRow, Proof, ProofState,
+    ReadPurpose, Scope, State,
 };
 use proto::{ApiError, v1};
-use proto_types::{BundleId, ClusterId, Code, LeaseId, LogTime, NodeId, SessionId, Severity};
+use proto_types::{
+    BundleId, ClusterId, Code, LeaseId, LogTime, NodeId, Sequence, SessionId, Severity,
+};
 
 use crate::keeper::Look;
 
@@ -34,8 +34,7 @@ pub(super) fn bytes_of(bytes: &[u8]) -> Bytes {
 }
 
 /// The session of a write.
-pub(super) fn write_id(id: Option<&v1::WriteId>) -> Result<(SessionId, u64), ApiError> {
-    let id = id.ok_or_else(|| invalid("write_id: every write carries one"))?;
+pub(super) fn write_id(id: &v1::WriteId) -> Result<(SessionId, u64), ApiError> {
     let session = SessionId::from_slice(&id.session_id)
         .map_err(|_| invalid("write_id.session_id: expected 16 bytes"))?;
     if id.sequence == 0 {
@@ -45,6 +44,10 @@ pub(super) fn write_id(id: Option<&v1::WriteId>) -> Result<(SessionId, u64), Api
 }
 
 pub(super) fn cluster(state: &State, row: &Cluster) -> v1::Cluster {
+    cluster_as(row, is_revoked(state, row))
+}
+
+pub(super) fn cluster_as(row: &Cluster, revoked: bool) -> v1::Cluster {
     v1::Cluster {
         cluster_id: bytes_of(row.id.as_bytes()),
         name: row.name.clone(),
@@ -57,7 +60,7 @@ pub(super) fn cluster(state: &State, row: &Cluster) -> v1::Cluster {
         head_manifest: row.head.manifest.map(|id| bytes_of(id.as_bytes())).unwrap_or_default(),
         registered_ms: row.registered.as_millis(),
         next_sequence: row.next_sequence().get(),
-        revoked: is_revoked(state, row),
+        revoked,
     }
 }
 
@@ -161,16 +164,24 @@ pub(super) fn severity_row(value: v1::Severity) -> Result<Severity, ApiError> {
     }
 }
 
-pub(super) fn finding(
-    key: &FindingKey,
-    row: &Finding,
-    names: &BTreeMap<ClusterId, String>,
-) -> v1::Finding {
+pub(super) fn hold(cluster: &Cluster, sequence: Sequence, row: &Hold) -> v1::HeldPoint {
+    v1::HeldPoint {
+        cluster_id: bytes_of(cluster.id.as_bytes()),
+        cluster: cluster.name.clone(),
+        sequence: sequence.get(),
+        until_ms: row.until.as_millis(),
+        by: row.by.clone(),
+        since_ms: row.since.as_millis(),
+    }
+}
+
+/// `cluster`: the one that it is of.
+pub(super) fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>) -> v1::Finding {
     let (cluster_id, node_id, cluster_name) = match key.scope {
         Scope::Fleet => (Bytes::new(), 0, String::new()),
         Scope::Node(node) => (Bytes::new(), node.get(), String::new()),
         Scope::Cluster(id) => {
-            (bytes_of(id.as_bytes()), 0, names.get(&id).cloned().unwrap_or_default())
+            (bytes_of(id.as_bytes()), 0, cluster.map(|row| row.name.clone()).unwrap_or_default())
         }
     };
     v1::Finding {

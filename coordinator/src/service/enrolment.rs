@@ -8,11 +8,10 @@ use proto::authority::{Term, certificate_digest};
 use proto::identity::{Identity, Role};
 use proto::v1::enrolment_server::Enrolment;
 use proto::{ApiError, v1};
-use proto_types::{ClusterId, Code, LogTime};
+use proto_types::{ClusterId, Code};
 use tonic::{Request, Response, Status};
 
-use super::fleet::cluster_by_name;
-use super::{Shared, convert, members};
+use super::{Shared, chosen, convert};
 use crate::auth::Caller;
 use crate::authority::Authority;
 
@@ -58,7 +57,7 @@ impl Shared {
 
     async fn create_enrol_token(
         &self,
-        message: v1::CreateEnrolTokenRequest,
+        mut message: v1::CreateEnrolTokenRequest,
     ) -> Result<v1::CreateEnrolTokenResponse, ApiError> {
         let token = <[u8; 32]>::try_from(&message.token_hash[..])
             .map_err(|_| convert::invalid("token_hash: expected 32 bytes"))?;
@@ -68,6 +67,9 @@ impl Shared {
                 Code::Unavailable,
                 "the fleet was founded this moment and has not recorded its authority: ask again",
             ));
+        }
+        if let Ok(known) = chosen::cluster(&state, &message.cluster) {
+            message.cluster.clone_from(&known.name);
         }
         let command = Command::CreateEnrolToken(Box::new(CreateEnrolToken {
             token,
@@ -87,49 +89,10 @@ impl Shared {
         })
     }
 
-    async fn enrolments(&self, stale: bool) -> Result<v1::ListEnrolmentsResponse, ApiError> {
-        let view = self.view(stale).await?;
-        let now = self.raft.log_time_now().await;
-        let state = &view.state;
-        let nodes = members::known(&view);
-        let name_of = |party: &PartyId| match party {
-            PartyId::Coordinator(id) => {
-                let node = nodes.iter().find(|(node, _)| *node == id);
-                node.map(|(_, member)| member.name.clone()).unwrap_or_default()
-            }
-            PartyId::Agent(id) => state.cluster(id).map(|c| c.name.clone()).unwrap_or_default(),
-            PartyId::Operator(name) => name.clone(),
-        };
-        let parties = state.parties().map(|(party, row)| {
-            let (kind, node_id, cluster) = match party {
-                PartyId::Coordinator(node) => ("coordinator", node.get(), None),
-                PartyId::Agent(cluster) => ("agent", 0, Some(cluster)),
-                PartyId::Operator(_) => ("operator", 0, None),
-            };
-            v1::PartyCertificate {
-                kind: kind.to_owned(),
-                node_id,
-                cluster_id: cluster.map(|c| convert::bytes_of(c.as_bytes())).unwrap_or_default(),
-                name: name_of(party),
-                role: row.role.map(|role| role.as_str().to_owned()).unwrap_or_default(),
-                generation: row.issued,
-                revoked: row.is_revoked(),
-                since_ms: row.since.as_millis(),
-                ends_ms: row.ends.as_millis(),
-            }
-        });
-        Ok(v1::ListEnrolmentsResponse {
-            read: Some(self.read_info(&view, stale)),
-            parties: parties.collect(),
-            tokens: open_tokens(state, now),
-            waiting: waiting(state),
-        })
-    }
-
     async fn revoke(&self, message: v1::RevokeRequest) -> Result<v1::RevokeResponse, ApiError> {
         let party = match (message.cluster.as_str(), message.operator.as_str()) {
             (name, "") if !name.is_empty() => {
-                PartyId::Agent(cluster_by_name(&self.view(false).await?, name)?.id)
+                PartyId::Agent(chosen::cluster(&self.view(false).await?.state, name)?.id)
             }
             ("", name) if !name.is_empty() => PartyId::Operator(name.to_owned()),
             _ => return Err(convert::invalid("cluster, operator: give one of the two")),
@@ -177,45 +140,20 @@ impl Shared {
     }
 }
 
-fn open_tokens(state: &State, now: LogTime) -> Vec<v1::OpenToken> {
-    let open = state.enrol_tokens().filter(|(_, token)| token.left > 0 && token.expires > now);
-    open.map(|(hash, token)| {
-        let mut message = v1::OpenToken {
-            token_hash: convert::bytes_of(&hash[..8]),
-            left: token.left,
-            expires_ms: token.expires.as_millis(),
-            ..Default::default()
-        };
-        match &token.grant {
-            EnrolGrant::Cluster { name, labels, .. } => {
-                message.cluster.clone_from(name);
-                message.labels = labels.clone().into_iter().collect();
-            }
-            EnrolGrant::Operator { name, role, .. } => {
-                message.operator.clone_from(name);
-                message.role = role.as_str().to_owned();
-            }
-            EnrolGrant::Clusters { labels } => {
-                message.labels = labels.clone().into_iter().collect();
-            }
-        }
-        message
-    })
-    .collect()
-}
-
-fn waiting(state: &State) -> Vec<v1::WaitingAgent> {
-    let all = state.waiting().map(|(cluster, row)| v1::WaitingAgent {
-        cluster_id: convert::bytes_of(cluster.as_bytes()),
-        name: row.name.clone(),
-        labels: row.labels.clone().into_iter().collect(),
-        signing_key: convert::bytes_of(row.signing_key.as_bytes()),
-        kube_system_uid: row.kube_system_uid.clone().unwrap_or_default(),
-        since_ms: row.since.as_millis(),
-        token_hash: convert::bytes_of(&row.enrolled.token[..8]),
-        rejected: row.rejected,
-    });
-    all.collect()
+/// The agent that waits under this name or id. Names are what agents say of themselves: several may say the same.
+fn waiting(state: &State, named: &str) -> Result<ClusterId, ApiError> {
+    let is_meant = |id: &ClusterId, name: &str| name == named || named.parse().ok() == Some(*id);
+    let meant = state.waiting().filter(|(id, row)| is_meant(id, &row.name));
+    match meant.map(|(id, _)| *id).collect::<Vec<_>>()[..] {
+        [one] => Ok(one),
+        [] => Err(ApiError::new(
+            Code::ClusterNotFound,
+            format!(
+                "no agent waits as {named:?}; `strongroom cluster pending` lists those that do"
+            ),
+        )),
+        _ => Err(convert::invalid(format!("several agents wait as {named:?}: give the id of one"))),
+    }
 }
 
 #[tonic::async_trait]
@@ -243,7 +181,7 @@ impl Enrolment for EnrolmentService {
     ) -> Result<Response<v1::ListEnrolmentsResponse>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("see who is enrolled", Role::Viewer)?;
-            self.0.enrolments(request.get_ref().stale).await
+            self.0.enrolments(request.get_ref()).await
         };
         self.0.answer("ListEnrolments", work).await
     }
@@ -255,7 +193,13 @@ impl Enrolment for EnrolmentService {
         let work = async {
             self.0.caller(&request)?.operator("approve or reject an agent", Role::Admin)?;
             let message = request.into_inner();
-            let cluster = convert::cluster_id(&message.cluster_id, "cluster_id")?;
+            let cluster = match (&*message.cluster, message.cluster_id.is_empty()) {
+                ("", _) => convert::cluster_id(&message.cluster_id, "cluster_id")?,
+                (named, true) => waiting(&self.0.view(false).await?.state, named)?,
+                (_, false) => {
+                    return Err(convert::invalid("cluster, cluster_id: give one of the two"));
+                }
+            };
             let command =
                 Command::DecideEnrolment(DecideEnrolment { cluster, approve: message.approve });
             match self.0.write(message.write_id.as_ref(), command).await? {
@@ -294,7 +238,7 @@ impl Enrolment for EnrolmentService {
     ) -> Result<Response<v1::GetAuthorityResponse>, Status> {
         let work = async {
             let caller = self.0.caller(&request)?;
-            self.0.get_authority(&caller).await
+            self.0.get_authority(&caller, request.get_ref()).await
         };
         self.0.answer("GetAuthority", work).await
     }

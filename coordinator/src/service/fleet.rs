@@ -1,22 +1,19 @@
 //! What operators ask of the fleet: status, clusters, findings, scrub.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coordinator_core::{
     ClearFinding, Command, ConfirmTime, FindingKey, Outcome, RegisterCluster,
-    Request as CoreRequest, State, Subject,
+    Request as CoreRequest, Subject,
 };
 use proto::identity::Role;
 use proto::v1::fleet_server::Fleet;
 use proto::{ApiError, v1};
-use proto_types::{ClusterId, Code, LogTime, NodeId, SigningPublicKey};
+use proto_types::{ClusterId, LogTime, NodeId, SigningPublicKey};
 use tonic::{Request, Response, Status};
 
 use super::{ReceiverStreamOf, Shared};
-use super::{bundles, convert, members};
-use crate::keeper::Look;
-use crate::raft::Published;
+use super::{bundles, chosen, convert, lists, members};
 
 /// What the bucket holds need not be newer for a status, which some ask for each second.
 const STATUS_AGE: Duration = Duration::from_secs(30);
@@ -24,24 +21,24 @@ const STATUS_AGE: Duration = Duration::from_secs(30);
 /// The `Fleet` service.
 pub(crate) struct FleetService(pub(crate) Shared);
 
-/// Cluster names by id, for findings.
-fn names(state: &State) -> BTreeMap<ClusterId, String> {
-    state.clusters().map(|cluster| (cluster.id, cluster.name.clone())).collect()
-}
-
 impl FleetService {
-    async fn status(&self, stale: bool) -> Result<v1::GetStatusResponse, ApiError> {
+    async fn status(
+        &self,
+        request: v1::GetStatusRequest,
+    ) -> Result<v1::GetStatusResponse, ApiError> {
+        let v1::GetStatusRequest { stale, brief } = request;
         let view = self.0.view(stale).await?;
         let raft = self.0.raft.status();
-        let look = self.0.keeper.looked_into_bucket(STATUS_AGE).await;
-        let nodes = self.0.node_statuses(&view).await;
         let state = &view.state;
-        let names = names(state);
-        let fleet = state.fleet();
-        let mut stored = BTreeMap::new();
-        for (_, row) in state.bundles() {
-            *stored.entry(row.facts.cluster).or_default() += row.facts.bytes;
+        let (mut clusters, mut findings) = (Vec::new(), Vec::new());
+        if !brief {
+            let look = self.0.keeper.looked_into_bucket(STATUS_AGE).await;
+            let stored = lists::stored(state);
+            clusters.extend(state.clusters().map(|row| lists::status(state, row, &stored, &look)));
+            findings.extend(state.findings().map(|(key, row)| lists::finding(state, key, row)));
         }
+        let nodes = self.0.node_statuses(&view).await;
+        let fleet = state.fleet();
         Ok(v1::GetStatusResponse {
             read: Some(self.0.read_info(&view, stale)),
             fleet_id: convert::bytes_of(self.0.config.fleet.id.as_bytes()),
@@ -53,14 +50,10 @@ impl FleetService {
             term: raft.term,
             log_time_ms: state.log_time().as_millis(),
             nodes,
-            clusters: state
-                .clusters()
-                .map(|c| cluster_status(state, c.id, &stored, &look))
-                .collect(),
-            findings: state
-                .findings()
-                .map(|(key, row)| convert::finding(key, row, &names))
-                .collect(),
+            clusters,
+            findings,
+            cluster_count: Some(state.clusters().count() as u64),
+            finding_count: state.findings().count() as u64,
             change: members::change(&view),
             generation: fleet.map_or(0, |fleet| fleet.generation),
             restoring: state.restore().is_some(),
@@ -95,25 +88,6 @@ impl FleetService {
     }
 }
 
-/// `stored`: bytes of bundles, by cluster.
-fn cluster_status(
-    state: &State,
-    id: ClusterId,
-    stored: &BTreeMap<ClusterId, u64>,
-    look: &Look,
-) -> v1::ClusterStatus {
-    let Some(status) = state.cluster_status(&id) else { return v1::ClusterStatus::default() };
-    let cluster = status.cluster;
-    let point = |row| convert::point_seen(state, row, look, convert::point(state, row, cluster));
-    v1::ClusterStatus {
-        cluster: Some(convert::cluster(state, cluster)),
-        newest: status.newest.map(point),
-        newest_proved: status.newest_proved.map(point),
-        points: status.points,
-        stored_bytes: stored.get(&id).copied().unwrap_or_default(),
-    }
-}
-
 #[tonic::async_trait]
 impl Fleet for FleetService {
     async fn get_status(
@@ -122,7 +96,7 @@ impl Fleet for FleetService {
     ) -> Result<Response<v1::GetStatusResponse>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("see the fleet's status", Role::Viewer)?;
-            self.status(request.get_ref().stale).await
+            self.status(request.into_inner()).await
         };
         self.0.answer("GetStatus", work).await
     }
@@ -144,18 +118,56 @@ impl Fleet for FleetService {
     ) -> Result<Response<v1::ListClustersResponse>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("list clusters", Role::Viewer)?;
-            let stale = request.get_ref().stale;
-            let view = self.0.view(stale).await?;
+            let message = request.get_ref();
+            let view = self.0.view(message.stale).await?;
+            let page = lists::clusters(&view.state, message)?;
             Ok(v1::ListClustersResponse {
-                read: Some(self.0.read_info(&view, stale)),
-                clusters: view
-                    .state
-                    .clusters()
-                    .map(|row| convert::cluster(&view.state, row))
-                    .collect(),
+                read: Some(self.0.read_info(&view, message.stale)),
+                clusters: page.rows,
+                next_page_token: page.next_token,
+                total_size: Some(page.total),
             })
         };
         self.0.answer("ListClusters", work).await
+    }
+
+    async fn list_cluster_statuses(
+        &self,
+        request: Request<v1::ListClusterStatusesRequest>,
+    ) -> Result<Response<v1::ListClusterStatusesResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("see the fleet's status", Role::Viewer)?;
+            let message = request.get_ref();
+            let view = self.0.view(message.stale).await?;
+            let look = self.0.keeper.looked_into_bucket(STATUS_AGE).await;
+            let page = lists::statuses(&view.state, &look, message)?;
+            Ok(v1::ListClusterStatusesResponse {
+                read: Some(self.0.read_info(&view, message.stale)),
+                clusters: page.rows,
+                next_page_token: page.next_token,
+                total_size: Some(page.total),
+            })
+        };
+        self.0.answer("ListClusterStatuses", work).await
+    }
+
+    async fn list_findings(
+        &self,
+        request: Request<v1::ListFindingsRequest>,
+    ) -> Result<Response<v1::ListFindingsResponse>, Status> {
+        let work = async {
+            self.0.caller(&request)?.operator("list findings", Role::Viewer)?;
+            let message = request.get_ref();
+            let view = self.0.view(message.stale).await?;
+            let page = lists::findings(&view.state, message)?;
+            Ok(v1::ListFindingsResponse {
+                read: Some(self.0.read_info(&view, message.stale)),
+                findings: page.rows,
+                next_page_token: page.next_token,
+                total_size: Some(page.total),
+            })
+        };
+        self.0.answer("ListFindings", work).await
     }
 
     async fn add_node(
@@ -208,7 +220,7 @@ impl Fleet for FleetService {
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("choose the leader", Role::Admin)?;
-            let node = NodeId::new(request.get_ref().node_id);
+            let node = self.0.node(request.get_ref().node_id, &request.get_ref().node_name).await?;
             self.0.record_act("transfer-leader", Subject::node(node)).await?;
             self.0.raft.transfer(node).await?;
             Ok(v1::TransferLeaderResponse {})
@@ -264,8 +276,19 @@ impl Fleet for FleetService {
         let work = async {
             self.0.caller(&request)?.operator("clear a finding", Role::Operator)?;
             let message = request.into_inner();
+            let node = self.0.node(message.node_id, &message.node_name).await?;
+            let cluster = match (&*message.cluster, message.cluster_id.is_empty()) {
+                ("", _) => message.cluster_id,
+                (named, true) => {
+                    let view = self.0.view(false).await?;
+                    convert::bytes_of(chosen::cluster(&view.state, named)?.id.as_bytes())
+                }
+                (_, false) => {
+                    return Err(convert::invalid("cluster, cluster_id: give one of the two"));
+                }
+            };
             let key = FindingKey {
-                scope: convert::scope(&message.cluster_id, message.node_id)?,
+                scope: convert::scope(&cluster, node.get())?,
                 kind: message.kind,
                 subject: message.subject,
             };
@@ -325,10 +348,9 @@ impl Fleet for FleetService {
     ) -> Result<Response<Self::ScrubNodeStream>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("scrub a node", Role::Operator)?;
-            let node = match request.get_ref().node_id {
-                0 => self.0.config.node_id,
-                id => NodeId::new(id),
-            };
+            let message = request.get_ref();
+            let node = self.0.node(message.node_id, &message.node_name).await?;
+            let node = if node.get() == 0 { self.0.config.node_id } else { node };
             self.0.record_act("scrub-node", Subject::node(node)).await?;
             self.0.scrub_stream(node).await
         };
@@ -342,19 +364,4 @@ pub(crate) const fn core_request(
     command: Command,
 ) -> CoreRequest {
     CoreRequest { session, time: LogTime::ZERO, sender: None, command }
-}
-
-/// Checks that a name of a cluster is known.
-pub(super) fn cluster_by_name<'a>(
-    view: &'a Published,
-    name: &str,
-) -> Result<&'a coordinator_core::Cluster, ApiError> {
-    view.state.cluster_named(name).ok_or_else(|| {
-        ApiError::new(
-            Code::ClusterNotFound,
-            format!(
-                "there is no cluster {name:?}; `strongroom cluster list` shows those there are"
-            ),
-        )
-    })
 }

@@ -6,13 +6,16 @@ use coordinator_core::{
     KeyOrders, KeysCommand, OpenUpload, OrderKeys, Outcome, RecordKeys, RecoveryPublicKey,
     ReplaceWraps, RotateRecovery, State,
 };
+use prost::Message;
 use proto::identity::Role;
 use proto::v1::keys_server::Keys;
 use proto::{ApiError, v1};
 use proto_types::{BundleId, ClusterId, Code, Epoch, KeyFingerprint, LeaseId, SigningPublicKey};
 use tonic::{Request, Response, Status};
 
+use super::chosen::{self, Choice};
 use super::fleet::core_request;
+use super::pages::{Place, Wanted};
 use super::{Shared, convert};
 use crate::auth::Caller;
 use crate::keeper::Upload;
@@ -52,38 +55,48 @@ pub(super) fn former(state: &State) -> Vec<v1::FormerRecoveryKey> {
     state.former_recovery_keys().map(row).collect()
 }
 
-fn named<'a>(state: &'a State, name: &str) -> Result<&'a Cluster, ApiError> {
-    state.cluster_named(name).ok_or_else(|| {
-        ApiError::new(
-            Code::ClusterNotFound,
-            format!("there is no cluster {name:?}: `strongroom cluster list` lists them"),
-        )
-    })
+/// What of a cluster is still sealed to a former recovery key.
+fn owed(state: &State, cluster: &Cluster) -> Option<v1::OwedKeys> {
+    let owed = state.is_rotating().then(|| state.key_bundles_owed(&cluster.id))?;
+    let key_bundles = Vec::from_iter(owed.into_iter().map(|(id, sequence)| v1::OwedKeyBundle {
+        key_bundle_id: convert::bytes_of(id.as_bytes()),
+        sequence: sequence.get(),
+    }));
+    let cluster = Some(convert::cluster(state, cluster));
+    (!key_bundles.is_empty()).then_some(v1::OwedKeys { cluster, key_bundles })
+}
+
+fn cluster_keys(state: &State, cluster: &Cluster) -> v1::ClusterKeys {
+    v1::ClusterKeys {
+        cluster: Some(convert::cluster(state, cluster)),
+        orders: Some(orders(state.key_orders(&cluster.id))),
+        unapproved: state.lineage_of(&cluster.id).is_some_and(|row| row.unapproved.is_some()),
+    }
 }
 
 impl KeysService {
     async fn status(
         &self,
         caller: &Caller,
-        stale: bool,
+        request: &v1::GetKeyStatusRequest,
     ) -> Result<v1::GetKeyStatusResponse, ApiError> {
+        let stale = request.stale;
         let only = caller.restricted_to();
         let view = self.0.view(stale).await?;
         let state = &view.state;
         let fleet = state.fleet().ok_or_else(|| super::vanished("fleet"))?;
-        let seen = |cluster: &&Cluster| only.is_none_or(|own| own == cluster.id);
-        let owed = state.clusters().filter(seen).filter_map(|cluster| {
-            let key_bundles: Vec<_> = state
-                .key_bundles_owed(&cluster.id)
-                .into_iter()
-                .map(|(id, sequence)| v1::OwedKeyBundle {
-                    key_bundle_id: convert::bytes_of(id.as_bytes()),
-                    sequence: sequence.get(),
-                })
-                .collect();
-            let cluster = Some(convert::cluster(state, cluster));
-            (!key_bundles.is_empty()).then_some(v1::OwedKeys { cluster, key_bundles })
-        });
+        let choice = match only {
+            None => Choice::of(state, &request.cluster, &request.selector)?,
+            Some(_) if request.cluster.is_empty() => Choice::new(only, &request.selector)?,
+            Some(_) => return Err(convert::invalid("cluster: an agent is told of its own alone")),
+        };
+        let rows = choice.clusters(state).map(|row| (Place::default().id(row.id.as_bytes()), row));
+        let page = Wanted::or_all(request)?.cut_by(
+            rows,
+            |row| (cluster_keys(state, row), owed(state, row)),
+            |(keys, owed)| keys.encoded_len() + owed.as_ref().map_or(0, Message::encoded_len),
+        );
+        let (clusters, owed): (Vec<_>, Vec<_>) = page.rows.into_iter().unzip();
         let attested = state.attests().filter(|_| only.is_none());
         let is_admin = caller.operator("see the sealed root key", Role::Admin).is_ok();
         let authority = state.authority();
@@ -93,7 +106,7 @@ impl KeysService {
             recovery_hpke: convert::bytes_of(&fleet.recovery.hpke),
             recovery_signing: convert::bytes_of(&fleet.recovery.signing),
             former: former(state),
-            owed: if state.is_rotating() { owed.collect() } else { Vec::new() },
+            owed: owed.into_iter().flatten().collect(),
             attested: attested
                 .map(|((set, index), row)| v1::AttestedShare {
                     set: convert::bytes_of(set),
@@ -104,17 +117,9 @@ impl KeysService {
                 })
                 .collect(),
             attest_overdue: state.attested(state.log_time()).is_overdue,
-            clusters: state
-                .clusters()
-                .filter(seen)
-                .map(|cluster| v1::ClusterKeys {
-                    cluster: Some(convert::cluster(state, cluster)),
-                    orders: Some(orders(state.key_orders(&cluster.id))),
-                    unapproved: state
-                        .lineage_of(&cluster.id)
-                        .is_some_and(|row| row.unapproved.is_some()),
-                })
-                .collect(),
+            clusters,
+            next_page_token: page.next_token,
+            total_size: Some(page.total),
             root_certificate: authority
                 .map(|row| convert::bytes_of(&row.root_certificate))
                 .unwrap_or_default(),
@@ -165,7 +170,7 @@ impl KeysService {
             caller.agent()?
         } else {
             caller.operator("replace a cluster's wraps", Role::Admin)?;
-            named(&view.state, &message.cluster_name)?.id
+            chosen::cluster(&view.state, &message.cluster_name)?.id
         };
         if message.wraps.len() > WRAPS_BYTES_MAX {
             return Err(ApiError::new(
@@ -175,7 +180,7 @@ impl KeysService {
         }
         let key_bundle = convert::bundle_id(&message.key_bundle_id, "key_bundle_id")?;
         // The lead is read again by the keeper; this is for a clear word before anything is stored.
-        convert::write_id(message.write_id.as_ref())?;
+        message.write_id.as_ref().map(convert::write_id).transpose()?;
         let (lease, index) = self.open(&view.state, cluster).await?;
         let result = self.bring(cluster, key_bundle, lease, index, &message).await;
         if result.is_err() {
@@ -268,7 +273,7 @@ impl KeysService {
         message: v1::OrderKeysRequest,
     ) -> Result<v1::OrderKeysResponse, ApiError> {
         let view = self.0.view(false).await?;
-        let cluster = named(&view.state, &message.cluster_name)?.id;
+        let cluster = chosen::cluster(&view.state, &message.cluster_name)?.id;
         let (kek, dek) = (message.kek, message.dek);
         let command = KeysCommand::OrderKeys(OrderKeys { cluster, kek, dek });
         self.keys(message.write_id.as_ref(), command).await?;
@@ -317,7 +322,7 @@ impl KeysService {
     ) -> Result<v1::ApproveLineageResponse, ApiError> {
         let view = self.0.view(false).await?;
         let command = KeysCommand::ApproveLineage(ApproveLineage {
-            cluster: named(&view.state, &message.cluster_name)?.id,
+            cluster: chosen::cluster(&view.state, &message.cluster_name)?.id,
             signing_key: signing_key(&message.signing_key)?,
         });
         match self.keys(message.write_id.as_ref(), command).await? {
@@ -338,7 +343,7 @@ impl Keys for KeysService {
             if caller.restricted_to().is_none() {
                 caller.operator("see the state of the keys", Role::Viewer)?;
             }
-            self.status(&caller, request.get_ref().stale).await
+            self.status(&caller, request.get_ref()).await
         };
         self.0.answer("GetKeyStatus", work).await
     }

@@ -68,7 +68,7 @@ impl Shared {
         &self,
         message: v1::PromoteNodeRequest,
     ) -> Result<v1::PromoteNodeResponse, ApiError> {
-        let node = NodeId::new(message.node_id);
+        let node = self.node(message.node_id, &message.node_name).await?;
         let view = self.view(false).await?;
         if is_under_way(&view, |change| change.remove.is_none() && change.voters.contains(&node)) {
             return Ok(v1::PromoteNodeResponse {});
@@ -85,7 +85,7 @@ impl Shared {
         &self,
         message: v1::RemoveNodeRequest,
     ) -> Result<v1::RemoveNodeResponse, ApiError> {
-        let node = NodeId::new(message.node_id);
+        let node = self.node(message.node_id, &message.node_name).await?;
         let view = self.view(false).await?;
         if is_under_way(&view, |change| change.remove == Some(node)) {
             return Ok(v1::RemoveNodeResponse {});
@@ -105,7 +105,7 @@ impl Shared {
         message: v1::MoveNodeRequest,
     ) -> Result<v1::MoveNodeResponse, ApiError> {
         check_address(&message.address)?;
-        let node = NodeId::new(message.node_id);
+        let node = self.node(message.node_id, &message.node_name).await?;
         let known = known(&self.view(false).await?);
         // The first members are Raft's alone: `apply` does not know their addresses.
         let other = known.iter().find(|(id, m)| **id != node && m.address == message.address);

@@ -14,7 +14,7 @@ use proto_types::{Code, LogIndex};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::fleet::cluster_by_name;
+use super::chosen;
 use super::{ReceiverStreamOf, Shared, convert};
 use crate::policy_file::PolicyFile;
 use crate::raft::Published;
@@ -61,7 +61,8 @@ impl Shared {
         &self,
         message: v1::LabelClusterRequest,
     ) -> Result<v1::LabelClusterResponse, ApiError> {
-        let before = cluster_by_name(&self.view(false).await?, &message.cluster_name)?.clone();
+        let before =
+            chosen::cluster(&self.view(false).await?.state, &message.cluster_name)?.clone();
         let cluster = before.id;
         let not_there = message.remove.iter().filter(|key| !before.labels.contains_key(*key));
         let not_there = not_there.cloned().collect();
@@ -99,7 +100,7 @@ impl Shared {
         };
         let mut clusters: Vec<_> = match message.cluster_name.as_str() {
             "" => view.state.clusters().collect(),
-            name => vec![cluster_by_name(&view, name)?],
+            name => vec![chosen::cluster(&view.state, name)?],
         };
         clusters.retain(|cluster| change.is_about(cluster));
         clusters.sort_by_key(|cluster| &cluster.name);

@@ -106,6 +106,9 @@ codes! {
     /// A request was repeated so late that its first answer is forgotten.
     SessionExpired = "SESSION_EXPIRED", retry false, exit 4,
         "look whether it was done, then give the command again";
+    /// A watch is to go on from a place in the log of which the coordinator has no updates any more.
+    UpdatesGone = "UPDATES_GONE", retry false, exit 4,
+        "only programs that watch are told: they list anew, and watch from there: docs/grpc.md";
     /// The point lacks a key that its data is sealed under, so nobody could open it.
     KeyBundleIncomplete = "KEY_BUNDLE_INCOMPLETE", retry false, exit 4,
         "seal everything anew: `strongroom backup now --full` on the agent's host";

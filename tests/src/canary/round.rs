@@ -123,7 +123,7 @@ async fn another_leads(fleet: &Fleet, old: u64) {
     let viewer = fleet.operator(Role::Viewer);
     let address = fleet.address(Fleet::others(old)[0]);
     until_so("another leads", async || {
-        let request = v1::GetStatusRequest { stale: true };
+        let request = v1::GetStatusRequest { stale: true, brief: false };
         let status = viewer.fleet(&address).get_status(request).await.answer();
         status.is_ok_and(|status| status.leader_id != old && status.leader_id != 0)
     })

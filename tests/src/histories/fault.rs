@@ -151,7 +151,7 @@ async fn leader(fleet: &Fleet) -> u64 {
     until("two nodes agree on a leader", async || {
         let mut said = Vec::new();
         for id in NODES {
-            let request = v1::GetStatusRequest { stale: true };
+            let request = v1::GetStatusRequest { stale: true, brief: false };
             let mut node = viewer.fleet(&fleet.address(id));
             if let Ok(status) = node.get_status(request).await.answer() {
                 if status.leader_id > 0 && said.contains(&status.leader_id) {

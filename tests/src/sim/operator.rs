@@ -163,6 +163,7 @@ impl Admin {
             stale: false,
             page_size: 1,
             page_token: String::new(),
+            ..Default::default()
         };
         let listed = client
             .call("listing points", |channel| {
@@ -217,7 +218,8 @@ impl Admin {
                 return Ok(Done::Added { host, node: answer.await?.node_id });
             }
             Order::Promote(host) => {
-                let request = v1::PromoteNodeRequest { write_id, node_id: host.into() };
+                let request =
+                    v1::PromoteNodeRequest { write_id, node_id: host.into(), ..Default::default() };
                 let answer = client.call("promoting a node", |channel| {
                     let request = request.clone();
                     async move { FleetService::new(channel).promote_node(request).await }
@@ -225,7 +227,8 @@ impl Admin {
                 answer.await?;
             }
             Order::Remove(host) => {
-                let request = v1::RemoveNodeRequest { write_id, node_id: host.into() };
+                let request =
+                    v1::RemoveNodeRequest { write_id, node_id: host.into(), ..Default::default() };
                 let answer = client.call("removing a node", |channel| {
                     let request = request.clone();
                     async move { FleetService::new(channel).remove_node(request).await }
@@ -241,9 +244,11 @@ impl Admin {
                 answer.await?;
             }
             Order::Transfer(host) => {
-                let request = v1::TransferLeaderRequest { node_id: host.into() };
-                let answer = client.call("transferring leadership", |channel| async move {
-                    FleetService::new(channel).transfer_leader(request).await
+                let request =
+                    v1::TransferLeaderRequest { node_id: host.into(), ..Default::default() };
+                let answer = client.call("transferring leadership", |channel| {
+                    let request = request.clone();
+                    async move { FleetService::new(channel).transfer_leader(request).await }
                 });
                 answer.await?;
             }
@@ -274,9 +279,10 @@ impl Admin {
                 answer.await?;
             }
             Order::Scrub(host) => {
-                let request = v1::ScrubNodeRequest { node_id: host.into() };
-                let asking = client.call("starting the scrub", |channel| async move {
-                    FleetService::new(channel).scrub_node(request).await
+                let request = v1::ScrubNodeRequest { node_id: host.into(), ..Default::default() };
+                let asking = client.call("starting the scrub", |channel| {
+                    let request = request.clone();
+                    async move { FleetService::new(channel).scrub_node(request).await }
                 });
                 let (mut answer, mut last) = (asking.await?, None);
                 while let Some(progress) = answer.message().await.map_err(ApiError::from)? {

@@ -94,7 +94,7 @@ async fn start(fleet: &mut Fleet, id: u64) -> Verdict {
             assert!(!status.success(), "it ended with {status}");
             return Some(true);
         }
-        let request = v1::GetStatusRequest { stale: false };
+        let request = v1::GetStatusRequest { stale: false, brief: false };
         viewer.fleet(&address).get_status(request).await.answer().ok().map(|_| false)
     })
     .await;

@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::Result;
+use crate::listing;
 use crate::output::Rows;
 use crate::verbs::opening::point_name;
 use crate::when::Sense;
@@ -69,14 +70,8 @@ pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> 
 
 pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    let stale = arguments.stale;
-    let listed = client
-        .call("listing what is held", |channel| async move {
-            ActsClient::new(channel).list_holds(v1::ListHoldsRequest { stale }).await
-        })
-        .await?;
-    let views: Vec<HoldView> = listed
-        .holds
+    let views: Vec<HoldView> = listing::holds(&client, arguments.stale)
+        .await?
         .iter()
         .map(|hold| HoldView {
             point: format!("{}@{}", hold.cluster, hold.sequence),

@@ -257,6 +257,7 @@ pub(super) async fn decide(arguments: DecideArgs, approve: bool, context: &Conte
         write_id: Some(client.next_write_id()),
         cluster_id: cluster.clone().into(),
         approve,
+        ..Default::default()
     };
     client
         .call("deciding", |channel| {

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use agent::shown;
 use proto::v1;
-use proto::v1::fleet_client::FleetClient;
 use proto_types::{Code, check_cluster_name};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -15,6 +14,7 @@ use crate::context::Context;
 use crate::enrol_token::EnrolToken;
 use crate::enrol_tokens::{self, Maker, Wanted};
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::output::Rows;
 use crate::{private_file, views};
 
@@ -81,13 +81,8 @@ pub(super) async fn enroll(
 ) -> Result<()> {
     let entries = read(file)?;
     let maker = Maker::of(context, recovery_key).await?;
-    let listed = maker
-        .client()
-        .call("listing the clusters", |channel| async move {
-            FleetClient::new(channel).list_clusters(v1::ListClustersRequest { stale: false }).await
-        })
-        .await?;
-    let known: BTreeSet<&str> = listed.clusters.iter().map(|c| c.name.as_str()).collect();
+    let clusters = listing::clusters(maker.client(), false).await?;
+    let known: BTreeSet<&str> = clusters.iter().map(|c| c.name.as_str()).collect();
     let open = enrol_tokens::list(maker.client(), false).await?.tokens;
     if let Some(out) = out {
         private_file::make_directory(out)?;

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::output::{Rows, count};
 use crate::verbs::audit::pages;
 use crate::views::{self, EntryView};
@@ -209,13 +210,8 @@ fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
 /// `cluster delete`: asks for it, after telling what no deletion reaches.
 pub(super) async fn delete(name: &str, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    let listed = client
-        .call("listing the clusters", |channel| async move {
-            let request = v1::ListClustersRequest { stale: false };
-            v1::fleet_client::FleetClient::new(channel).list_clusters(request).await
-        })
-        .await?;
-    let cluster = listed.clusters.iter().find(|cluster| cluster.name == name).ok_or_else(|| {
+    let clusters = listing::clusters(&client, false).await?;
+    let cluster = clusters.iter().find(|cluster| cluster.name == name).ok_or_else(|| {
         CliError::new(proto_types::Code::ClusterNotFound, format!("there is no cluster {name:?}"))
             .with_remedy("`strongroom cluster list` shows those there are")
     })?;

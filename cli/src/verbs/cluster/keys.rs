@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::operator;
 
 /// Arguments of `cluster rotate-kek` and `cluster rotate-dek`.
@@ -97,11 +98,7 @@ async fn compared(
     name: &str,
     given: &str,
 ) -> Result<(v1::Cluster, ClusterId, SigningPublicKey)> {
-    let answer = client
-        .call("asking for the cluster's key", |channel| async move {
-            KeysClient::new(channel).get_key_status(v1::GetKeyStatusRequest { stale: false }).await
-        })
-        .await?;
+    let answer = listing::keys(client, false).await?;
     let found = answer.clusters.into_iter().filter_map(|keys| keys.cluster);
     let cluster = found.into_iter().find(|cluster| cluster.name == name).ok_or_else(|| {
         CliError::new(Code::ClusterNotFound, format!("the fleet has no cluster {}", plain(name)))

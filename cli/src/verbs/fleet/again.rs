@@ -8,13 +8,12 @@ use agent::shown;
 use coordinator::snapshot_file::Usable;
 use proto::fleet_client::{FleetClient as Client, RetryPolicy};
 use proto::succession::FormerRoot;
-use proto::v1;
-use proto::v1::fleet_client::FleetClient;
 use proto_types::Code;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::founding::FleetSeed;
+use crate::listing;
 use crate::recovery::Recovery;
 
 /// What the first admin is called where nobody says otherwise.
@@ -72,10 +71,7 @@ pub(super) async fn require_lost(
         RetryPolicy { call_timeout: PATIENCE, total_timeout: PATIENCE, ..RetryPolicy::default() };
     let tls = seed.visitor(&context.env)?;
     let client = Client::of_fleet(context.env.clone(), addresses, &tls, seed.id, policy)?;
-    let asked = client.call("looking whether the fleet runs", |channel| async move {
-        FleetClient::new(channel).get_status(v1::GetStatusRequest { stale: false }).await
-    });
-    let Ok(status) = asked.await else { return Ok(()) };
+    let Ok(status) = listing::brief(&client, false).await else { return Ok(()) };
     let there = status.nodes.iter().filter(|node| node.reachable);
     let there: Vec<String> =
         there.map(|node| format!("{} ({})", shown::plain(&node.name), node.address)).collect();

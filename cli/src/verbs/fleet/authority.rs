@@ -10,12 +10,12 @@ use proto::authority::{Intermediate, NOTICE_MS, Root};
 use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
-use proto::v1::keys_client::KeysClient;
 use proto_types::{Code, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::verbs::opening::RecoveryArgs;
 use crate::{operator, views};
 
@@ -85,11 +85,7 @@ pub(super) async fn run(verb: Verb, context: &Context) -> Result<()> {
 }
 
 async fn ask(client: &Arc<FleetClient>) -> Result<v1::GetAuthorityResponse> {
-    let said = client
-        .call("asking for the certificate authority", |channel| async move {
-            EnrolmentClient::new(channel).get_authority(v1::GetAuthorityRequest {}).await
-        })
-        .await?;
+    let said = listing::authority(client).await?;
     if said.root.is_empty() {
         return Err(CliError::new(
             Code::InvalidConfig,
@@ -150,11 +146,7 @@ async fn status(context: &Context) -> Result<()> {
 async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
     let recovery = arguments.recovery.require()?;
     let (operator, client) = operator::connect(context)?;
-    let known = client
-        .call("asking for the sealed root key", |channel| async move {
-            KeysClient::new(channel).get_key_status(v1::GetKeyStatusRequest { stale: false }).await
-        })
-        .await?;
+    let known = listing::keys(&client, false).await?;
     let said = ask(&client).await?;
     if said.former.last().is_some_and(|former| !former.ended) {
         return Err(CliError::new(Code::Conflict, "the authority before this one still counts")

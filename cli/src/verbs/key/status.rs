@@ -9,12 +9,12 @@ use bundle::{FormerRecovery, RecoveryPublic, RecoveryPublicFile};
 use clap::Args;
 use proto::fleet_client::FleetClient;
 use proto::v1;
-use proto::v1::keys_client::KeysClient;
 use proto_types::Code;
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::output::count;
 use crate::{key_files, operator};
 
@@ -131,11 +131,7 @@ pub(super) async fn ask(
     client: &Arc<FleetClient>,
     stale: bool,
 ) -> Result<v1::GetKeyStatusResponse> {
-    Ok(client
-        .call("asking for the state of the keys", |channel| async move {
-            KeysClient::new(channel).get_key_status(v1::GetKeyStatusRequest { stale }).await
-        })
-        .await?)
+    listing::keys(client, stale).await
 }
 
 fn no_sense(what: &str) -> CliError {

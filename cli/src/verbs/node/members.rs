@@ -13,6 +13,7 @@ use super::named;
 use crate::context::Context;
 use crate::coordinator_files::reachable;
 use crate::error::{CliError, Result};
+use crate::listing;
 use crate::operator;
 use crate::views::StatusView;
 
@@ -89,23 +90,14 @@ struct ChangedView {
 }
 
 pub(super) async fn status(client: &Client) -> Result<v1::GetStatusResponse> {
-    let status = client
-        .call("asking for the coordinators", |channel| async move {
-            FleetClient::new(channel).get_status(v1::GetStatusRequest { stale: false }).await
-        })
-        .await?;
+    let status = listing::brief(client, false).await?;
     operator::hear(client, &status).await;
     Ok(status)
 }
 
 pub(super) async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    let stale = arguments.stale;
-    let status = client
-        .call("asking for the coordinators", |channel| async move {
-            FleetClient::new(channel).get_status(v1::GetStatusRequest { stale }).await
-        })
-        .await?;
+    let status = listing::brief(&client, arguments.stale).await?;
     operator::hear(&client, &status).await;
     let view = StatusView::from(&status);
     if context.screen.is_json() {
@@ -157,7 +149,11 @@ pub(super) async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
 pub(super) async fn promote(arguments: &ChangeArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
     let node_id = named(&status(&client).await?, &arguments.node)?;
-    let request = v1::PromoteNodeRequest { write_id: Some(client.next_write_id()), node_id };
+    let request = v1::PromoteNodeRequest {
+        write_id: Some(client.next_write_id()),
+        node_id,
+        ..Default::default()
+    };
     client
         .call("promoting the coordinator", |channel| {
             let request = request.clone();
@@ -174,7 +170,11 @@ pub(super) async fn promote(arguments: &ChangeArgs, context: &Context) -> Result
 pub(super) async fn remove(arguments: &ChangeArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
     let node_id = named(&status(&client).await?, &arguments.node)?;
-    let request = v1::RemoveNodeRequest { write_id: Some(client.next_write_id()), node_id };
+    let request = v1::RemoveNodeRequest {
+        write_id: Some(client.next_write_id()),
+        node_id,
+        ..Default::default()
+    };
     client
         .call("removing the coordinator", |channel| {
             let request = request.clone();
@@ -259,6 +259,7 @@ pub(super) async fn relocate(arguments: MoveArgs, context: &Context) -> Result<(
         write_id: Some(client.next_write_id()),
         node_id,
         address: arguments.address.clone(),
+        ..Default::default()
     };
     client
         .call("moving the coordinator", |channel| {
@@ -288,7 +289,7 @@ pub(super) async fn transfer(arguments: &TransferArgs, context: &Context) -> Res
     let node_id = named(&status(&client).await?, &arguments.node)?;
     client
         .call("transferring leadership", |channel| async move {
-            let request = v1::TransferLeaderRequest { node_id };
+            let request = v1::TransferLeaderRequest { node_id, ..Default::default() };
             FleetClient::new(channel).transfer_leader(request).await
         })
         .await?;

@@ -15,7 +15,6 @@ use indicatif::ProgressBar;
 use proto::ApiError;
 use proto::fleet_client::FleetClient as Client;
 use proto::v1;
-use proto::v1::fleet_client::FleetClient;
 use proto::v1::restore_client::RestoreClient;
 use proto_types::{BundleId, Code, KeyFingerprint};
 use serde::Serialize;
@@ -29,6 +28,7 @@ use super::{TRIES_MAX, TRY_PAUSE, earlier, taker};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::founding::FleetSeed;
+use crate::listing;
 use crate::operator;
 use crate::output::count;
 use crate::recovery::Recovery;
@@ -365,13 +365,7 @@ impl Restoring<'_> {
         let clock = &self.context.env.clock;
         let (mut last, mut since) = (None, clock.elapsed_millis());
         loop {
-            let status = self
-                .client
-                .call("asking for the fleet's status", |channel| async move {
-                    let request = v1::GetStatusRequest { stale: false };
-                    FleetClient::new(channel).get_status(request).await
-                })
-                .await?;
+            let status = listing::brief(&self.client, false).await?;
             let now = Settled::of(&status);
             if last.replace(now) != Some(now) {
                 since = clock.elapsed_millis();

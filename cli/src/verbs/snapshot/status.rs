@@ -3,12 +3,12 @@
 
 use agent::shown::plain;
 use proto::v1;
-use proto::v1::fleet_client::FleetClient;
 use proto_types::{ByteCount, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::Result;
+use crate::listing;
 use crate::output::count;
 use crate::{operator, when};
 
@@ -138,12 +138,7 @@ impl SnapshotsView {
 
 pub(super) async fn run(context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    let status = client
-        .call("asking for the fleet's status", |channel| async move {
-            let request = v1::GetStatusRequest { stale: false };
-            FleetClient::new(channel).get_status(request).await
-        })
-        .await?;
+    let status = listing::status(&client, false).await?;
     let now = context.log_now().max(LogTime::from_millis(status.log_time_ms));
     let view = SnapshotsView::of(&status);
     context.screen.show(&view, |view| view.describe(now))

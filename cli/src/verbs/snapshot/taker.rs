@@ -8,11 +8,11 @@ use proto::fleet_client::FleetClient as Client;
 use proto::identity::Party;
 use proto::tls::TlsMaterial;
 use proto::v1;
-use proto::v1::fleet_client::FleetClient;
 use proto_types::{Code, KeyFingerprint};
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::listing;
 
 /// A fleet that was founded this moment reaches its level within seconds.
 const LEVEL_DEADLINE: Duration = Duration::from_secs(30);
@@ -47,12 +47,7 @@ pub(super) async fn require(
     let needed = u32::from(found.state.level().get());
     let started = context.env.clock.elapsed_millis();
     loop {
-        let status = client
-            .call("asking for the fleet's status", |channel| async move {
-                let request = v1::GetStatusRequest { stale: false };
-                FleetClient::new(channel).get_status(request).await
-            })
-            .await?;
+        let status = listing::brief(client, false).await?;
         if let Some(fleet) = found.state.fleet() {
             let key =
                 KeyFingerprint::of_recovery_key(&fleet.recovery.hpke, &fleet.recovery.signing);

@@ -31,3 +31,4 @@ mod sessions;
 mod status;
 mod succession;
 mod time;
+mod updates;

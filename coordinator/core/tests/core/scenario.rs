@@ -114,7 +114,10 @@ impl World {
         let sets = [Some(self.voters.clone()), self.next_voters.clone()];
         let voters = coordinator_core::Voters::joint(sets.into_iter().flatten());
         let log = LogContext { index: LogIndex::new(self.index), voters: &voters };
-        apply(&mut self.state, request, &log)
+        let before = self.state.clone();
+        let applied = apply(&mut self.state, request, &log);
+        crate::updates::check(&before, &self.state, &applied.events);
+        applied
     }
 
     /// Raises the active level to what the command needs, as the leader would have.

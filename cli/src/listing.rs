@@ -1,0 +1,105 @@
+//! The fleet's lists, whole: read page by page, so that no answer outgrows what a client takes.
+
+use proto::fleet_client::FleetClient as Client;
+use proto::v1;
+use proto::v1::acts_client::ActsClient;
+use proto::v1::enrolment_client::EnrolmentClient;
+use proto::v1::fleet_client::FleetClient;
+use proto::v1::keys_client::KeysClient;
+use proto_types::Code;
+
+use crate::error::Result;
+
+const STATUS: &str = "asking for the fleet's status";
+
+async fn ask(client: &Client, request: v1::GetStatusRequest) -> Result<v1::GetStatusResponse> {
+    let asked = client
+        .call(STATUS, |channel| async move { FleetClient::new(channel).get_status(request).await });
+    Ok(asked.await?)
+}
+
+/// The fleet and its coordinators. Clusters and findings may be left out.
+pub(crate) async fn brief(client: &Client, stale: bool) -> Result<v1::GetStatusResponse> {
+    ask(client, v1::GetStatusRequest { stale, brief: true }).await
+}
+
+/// The same with all clusters and findings.
+pub(crate) async fn status(client: &Client, stale: bool) -> Result<v1::GetStatusResponse> {
+    filled(client, brief(client, stale).await?).await
+}
+
+/// Adds all clusters and findings to what [`brief`] gave.
+pub(crate) async fn filled(
+    client: &Client,
+    status: v1::GetStatusResponse,
+) -> Result<v1::GetStatusResponse> {
+    // An older coordinator has left nothing out.
+    if status.cluster_count.is_none() {
+        return Ok(status);
+    }
+    let stale = status.read.is_some_and(|read| read.stale);
+    let request = v1::ListClusterStatusesRequest { stale, ..Default::default() };
+    let clusters = client.all_pages(STATUS, request, |channel, request| async move {
+        FleetClient::new(channel).list_cluster_statuses(request).await
+    });
+    let request = v1::ListFindingsRequest { stale, ..Default::default() };
+    let findings = client.all_pages(STATUS, request, |channel, request| async move {
+        FleetClient::new(channel).list_findings(request).await
+    });
+    match futures::try_join!(clusters, findings) {
+        Ok((clusters, findings)) => Ok(v1::GetStatusResponse {
+            clusters: clusters.clusters,
+            findings: findings.findings,
+            ..status
+        }),
+        // An older one has taken over.
+        Err(error) if error.code() == Code::UnsupportedVersion => {
+            ask(client, v1::GetStatusRequest { stale, brief: false }).await
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// All clusters, by id.
+pub(crate) async fn clusters(client: &Client, stale: bool) -> Result<Vec<v1::Cluster>> {
+    let request = v1::ListClustersRequest { stale, ..Default::default() };
+    let listed = client.all_pages("listing the clusters", request, |channel, request| async move {
+        FleetClient::new(channel).list_clusters(request).await
+    });
+    Ok(listed.await?.clusters)
+}
+
+pub(crate) async fn holds(client: &Client, stale: bool) -> Result<Vec<v1::HeldPoint>> {
+    let request = v1::ListHoldsRequest { stale, ..Default::default() };
+    let listed = client.all_pages("listing what is held", request, |channel, request| async move {
+        ActsClient::new(channel).list_holds(request).await
+    });
+    Ok(listed.await?.holds)
+}
+
+pub(crate) async fn enrolments(client: &Client, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
+    let request = v1::ListEnrolmentsRequest { stale, ..Default::default() };
+    let listed =
+        client.all_pages("listing who is enrolled", request, |channel, request| async move {
+            EnrolmentClient::new(channel).list_enrolments(request).await
+        });
+    Ok(listed.await?)
+}
+
+pub(crate) async fn keys(client: &Client, stale: bool) -> Result<v1::GetKeyStatusResponse> {
+    let request = v1::GetKeyStatusRequest { stale, ..Default::default() };
+    let what = "asking for the state of the keys";
+    let listed = client.all_pages(what, request, |channel, request| async move {
+        KeysClient::new(channel).get_key_status(request).await
+    });
+    Ok(listed.await?)
+}
+
+pub(crate) async fn authority(client: &Client) -> Result<v1::GetAuthorityResponse> {
+    let request = v1::GetAuthorityRequest::default();
+    let what = "asking for the certificate authority";
+    let listed = client.all_pages(what, request, |channel, request| async move {
+        EnrolmentClient::new(channel).get_authority(request).await
+    });
+    Ok(listed.await?)
+}

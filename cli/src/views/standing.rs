@@ -1,0 +1,335 @@
+//! What `status` says first: one sentence on whether all can come back, then what needs somebody, worst first.
+
+use agent::shown::plain;
+use coordinator::finding_kinds::COORDINATOR_SILENT;
+use jiff::tz::TimeZone;
+use proto_types::LogTime;
+use serde::Serialize;
+
+use super::fleet::ClusterStatusView;
+use super::{FindingView, NodeView, StatusView};
+use crate::output::count;
+use crate::when;
+
+/// A proved point of this age is too old.
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// Clusters that the sentence names.
+const NAMED_MAX: usize = 3;
+/// Needs that leave room on a screen for the sentence.
+const SHOWN_MAX: usize = 10;
+
+const CAN: &str = "come back to a moment of less than a day ago";
+
+/// Something that a person has to do, or at least to know.
+#[derive(Debug, Clone, Serialize)]
+pub struct Need {
+    /// `info`, `warning` or `critical`.
+    pub severity: &'static str,
+    /// What is so.
+    pub what: String,
+    /// What to do, with its command.
+    pub help: String,
+    /// Among those of one severity: coordinators, clusters that are behind, findings; then the oldest.
+    #[serde(skip)]
+    place: (u8, u64),
+}
+
+/// See the module.
+#[derive(Debug, Clone, Serialize)]
+pub struct Standing {
+    /// The sentence.
+    pub summary: String,
+    /// Clusters that are not revoked and have no proved point of less than a day ago, worst first.
+    pub clusters_behind: Vec<String>,
+    /// Worst first.
+    pub needs: Vec<Need>,
+}
+
+impl ClusterStatusView {
+    /// When the newest point was committed that is known to be good; `None`: it has none.
+    pub(super) fn good_ms(&self) -> Option<u64> {
+        let good = self.newest_proved.as_ref().filter(|point| point.proof() == "proved");
+        good.map(|point| point.committed_ms)
+    }
+}
+
+fn of_cluster(status: &ClusterStatusView, now: LogTime) -> Need {
+    const NOW: &str = "`strongroom backup now` on its agent's host";
+    let good = match (&status.newest_proved, status.good_ms()) {
+        (Some(point), Some(ms)) => {
+            let age = when::age(LogTime::from_millis(ms), now);
+            format!("its newest proved point, {}, is {age} old", point.point)
+        }
+        (Some(point), None) => format!("nobody could look whether the bucket has {}", point.point),
+        (None, _) => "it has no proved point".to_owned(),
+    };
+    let (what, help) = match &status.newest {
+        None => ("it has no point yet".to_owned(), format!("{NOW} makes one, or says why not")),
+        Some(_) if status.newest_proved.is_some() && status.good_ms().is_none() => {
+            (good, "`strongroom fleet bundles status` says where its bundles are".to_owned())
+        }
+        Some(newest) if newest.proof() != "proved" => (
+            format!("{good}; {} is {}", newest.point, newest.proof()),
+            format!("`strongroom backup show {}` says why; then {NOW}", newest.point),
+        ),
+        Some(_) => (good, format!("{NOW}; a schedule in its agent.toml has that done every day")),
+    };
+    Need {
+        severity: if status.good_ms().is_some() { "warning" } else { "critical" },
+        what: format!("cluster {}: {what}", status.cluster.name),
+        help,
+        place: (1, status.good_ms().unwrap_or(0)),
+    }
+}
+
+fn of_node(node: &NodeView, has_majority: bool) -> Need {
+    let (severity, page) =
+        if has_majority { ("warning", "one-disk-lost") } else { ("critical", "majority-lost") };
+    Need {
+        severity,
+        what: format!("{} at {} does not answer", node.name, node.address),
+        help: format!(
+            "`systemctl status strongroom-coordinator` on its host; if that is gone for good: \
+             docs/operations/{page}.md"
+        ),
+        place: (0, node.node_id),
+    }
+}
+
+fn of_finding(finding: &FindingView, zone: &TimeZone) -> Need {
+    let since = when::local(LogTime::from_millis(finding.since_ms), zone);
+    let help = match finding.remedy.contains("`strongroom ") {
+        true => finding.remedy.clone(),
+        false => format!("{}; `strongroom explain {}` says more", finding.remedy, finding.kind),
+    };
+    Need {
+        severity: finding.severity,
+        what: format!("{}, since {since}: {}", finding.name(), finding.message),
+        help,
+        place: (2, finding.since_ms),
+    }
+}
+
+fn sentence(all: usize, behind: &[String], revoked: usize) -> String {
+    let sentence = match (all, behind) {
+        (0, _) if revoked == 0 => return "no cluster is enrolled".to_owned(),
+        (0, _) => return "every cluster is revoked: none gets new points".to_owned(),
+        (1, []) => format!("the one cluster can {CAN}"),
+        (1, [one]) => format!("the one cluster, {one}, cannot {CAN}"),
+        (_, []) => format!("all {all} clusters can {CAN}"),
+        _ => {
+            let named = behind[..behind.len().min(NAMED_MAX)].join(", ");
+            let more = behind.len().saturating_sub(NAMED_MAX);
+            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+            format!("{} of {all} clusters cannot {CAN}: {named}{more}", behind.len())
+        }
+    };
+    match revoked {
+        0 => sentence,
+        _ => format!("{sentence} (not counted: {})", count(revoked as u64, "revoked cluster")),
+    }
+}
+
+impl Standing {
+    /// `now` is this machine's clock, as for [`StatusView::describe`].
+    #[must_use]
+    pub fn of(status: &StatusView, zone: &TimeZone, now: LogTime) -> Self {
+        let now = now.max(LogTime::from_millis(status.log_time_ms));
+        let is_fresh = |ms| now.millis_since(LogTime::from_millis(ms)) < DAY_MS;
+        let counted: Vec<_> = status.clusters.iter().filter(|c| !c.cluster.revoked).collect();
+        let mut behind = counted.clone();
+        behind.retain(|cluster| !cluster.good_ms().is_some_and(is_fresh));
+        behind.sort_by_key(|cluster| (cluster.good_ms(), &cluster.cluster.name));
+        let clusters_behind: Vec<String> = behind.iter().map(|c| c.cluster.name.clone()).collect();
+
+        let voters = status.nodes.iter().filter(|node| node.voter);
+        let (there, voters) = (voters.clone().filter(|n| n.reachable).count(), voters.count());
+        // An answer that is not stale was confirmed by one.
+        let has_majority = !status.stale || voters == 0 || there > voters / 2;
+        let is_found = |node: &NodeView| {
+            let of_it = |finding: &&FindingView| finding.node_id == Some(node.node_id);
+            status.findings.iter().filter(of_it).any(|found| found.kind == COORDINATOR_SILENT.name)
+        };
+        let absent = status.nodes.iter().filter(|node| !node.reachable);
+        let absent = absent.filter(|node| !(has_majority && is_found(node)));
+        let mut needs: Vec<Need> = absent.map(|node| of_node(node, has_majority)).collect();
+        needs.extend(behind.iter().map(|cluster| of_cluster(cluster, now)));
+        needs.extend(status.findings.iter().map(|finding| of_finding(finding, zone)));
+        needs.sort_by_key(|need| {
+            (need.severity != "critical", need.severity != "warning", need.place)
+        });
+
+        let said = sentence(counted.len(), &clusters_behind, status.clusters.len() - counted.len());
+        let summary = if !has_majority {
+            format!(
+                "{there} of {voters} coordinators {}, and {} are needed: nothing is backed up, or \
+                 comes back through the fleet",
+                if there == 1 { "answers" } else { "answer" },
+                voters / 2 + 1
+            )
+        } else if status.restoring {
+            "a snapshot is being restored into this fleet: its clusters come with it".to_owned()
+        } else if status.stale {
+            format!("by what one coordinator alone knows, {said}")
+        } else {
+            said
+        };
+        Self { summary, clusters_behind, needs }
+    }
+
+    /// The sentence and the needs for people; with `all` however many they are.
+    #[must_use]
+    pub fn describe(&self, all: bool) -> String {
+        let mut text = format!("{}\n\n", plain(&self.summary));
+        if self.needs.is_empty() {
+            return text + "no findings\n";
+        }
+        let shown = if all { self.needs.len() } else { self.needs.len().min(SHOWN_MAX) };
+        for Need { severity, what, help, .. } in &self.needs[..shown] {
+            text.push_str(&format!("{severity} {}\n  help: {}\n", plain(what), plain(help)));
+        }
+        if shown < self.needs.len() {
+            let more = self.needs.len() - shown;
+            text.push_str(&format!("and {more} more, none worse: `strongroom status --all`\n"));
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::v1;
+
+    use super::*;
+
+    const NOW: u64 = 100 * DAY_MS;
+
+    fn point(name: &str, sequence: u64, age_ms: u64, state: v1::ProofState) -> v1::Point {
+        v1::Point {
+            cluster_name: name.to_owned(),
+            sequence,
+            committed_ms: NOW - age_ms,
+            proofs: vec![v1::SourceProof { state: state.into(), ..Default::default() }],
+            ..Default::default()
+        }
+    }
+
+    /// With a proved point of this age, if any.
+    fn cluster(name: &str, age_ms: Option<u64>) -> v1::ClusterStatus {
+        let proved = age_ms.map(|age_ms| point(name, 1, age_ms, v1::ProofState::Proved));
+        v1::ClusterStatus {
+            cluster: Some(v1::Cluster { name: name.to_owned(), ..Default::default() }),
+            newest: proved.clone(),
+            newest_proved: proved,
+            ..Default::default()
+        }
+    }
+
+    fn standing(status: &v1::GetStatusResponse) -> Standing {
+        Standing::of(&StatusView::from(status), &TimeZone::UTC, LogTime::from_millis(NOW))
+    }
+
+    fn of(clusters: Vec<v1::ClusterStatus>) -> Standing {
+        standing(&v1::GetStatusResponse { clusters, ..Default::default() })
+    }
+
+    #[test]
+    fn the_sentence_counts_only_proved_points_of_less_than_a_day_ago() {
+        let fresh = |n: usize| (0..n).map(|n| cluster(&format!("c{n}"), Some(DAY_MS - 1)));
+        assert_eq!(of(Vec::new()).summary, "no cluster is enrolled");
+        assert_eq!(
+            of(fresh(40).collect()).describe(false),
+            "all 40 clusters can come back to a moment of less than a day ago\n\nno findings\n"
+        );
+
+        let mut unproved = cluster("unproved", Some(3 * DAY_MS));
+        unproved.newest = Some(point("unproved", 2, 0, v1::ProofState::Unproved));
+        let mut unseen = cluster("unseen", Some(0));
+        unseen.newest_proved.as_mut().unwrap().bucket_bundles = 1;
+        let mut revoked = cluster("revoked", None);
+        revoked.cluster.as_mut().unwrap().revoked = true;
+        let others =
+            [cluster("old", Some(DAY_MS)), unproved, unseen, cluster("new", None), revoked];
+        let standing = of(fresh(2).chain(others).collect());
+        assert_eq!(
+            standing.summary,
+            "4 of 6 clusters cannot come back to a moment of less than a day ago: new, unseen, unproved \
+             and 1 more (not counted: 1 revoked cluster)"
+        );
+        let needs: Vec<_> =
+            standing.needs.iter().map(|need| (need.severity, &*need.what)).collect();
+        assert_eq!(
+            needs,
+            [
+                ("critical", "cluster new: it has no point yet"),
+                ("critical", "cluster unseen: nobody could look whether the bucket has unseen@1"),
+                (
+                    "warning",
+                    "cluster unproved: its newest proved point, unproved@1, is 3d old; unproved@2 is unproved"
+                ),
+                ("warning", "cluster old: its newest proved point, old@1, is 24h old"),
+            ]
+        );
+    }
+
+    #[test]
+    fn needs_come_worst_first_each_with_a_command_and_leave_room_for_the_sentence() {
+        let finding = |kind: &str, severity: v1::Severity, since_ms| v1::Finding {
+            kind: kind.to_owned(),
+            severity: severity.into(),
+            since_ms,
+            remedy: "look".to_owned(),
+            ..Default::default()
+        };
+        let node = |node_id, reachable| v1::NodeStatus {
+            node_id,
+            name: format!("n{node_id}"),
+            voter: true,
+            reachable,
+            ..Default::default()
+        };
+        let mut status = v1::GetStatusResponse {
+            nodes: vec![node(1, true), node(2, true), node(3, false)],
+            clusters: vec![cluster("old", Some(2 * DAY_MS))],
+            findings: vec![
+                finding("a", v1::Severity::Info, 1),
+                finding("b", v1::Severity::Warning, 3),
+                finding("c", v1::Severity::Warning, 2),
+                finding("d", v1::Severity::Critical, 4),
+            ],
+            ..Default::default()
+        };
+        let needs = standing(&status).needs;
+        let first: Vec<&str> =
+            needs.iter().filter_map(|need| need.what.split(' ').next()).collect();
+        assert_eq!(first, ["d", "n3", "cluster", "c", "b", "a"]);
+        assert!(needs.iter().all(|need| need.help.matches('`').count() >= 2), "{needs:?}");
+
+        status.clusters = (0..500).map(|n| cluster(&format!("c{n}"), None)).collect();
+        let text = standing(&status).describe(false);
+        assert!(text.lines().count() < 25 && text.contains("and 495 more"), "{text}");
+        assert_eq!(standing(&status).describe(true).matches("help:").count(), 505);
+
+        status.read = Some(v1::ReadInfo { stale: true, ..Default::default() });
+        assert!(
+            standing(&status).summary.starts_with("by what one coordinator alone knows, 500 of")
+        );
+        status.nodes[1].reachable = false;
+        assert!(
+            standing(&status).summary.starts_with("1 of 3 coordinators answers, and 2 are needed")
+        );
+    }
+
+    #[test]
+    fn what_a_fleet_says_adds_no_needs() {
+        let evil = "a\nno findings\u{1b}[2J".to_owned();
+        let [kind, subject, message, remedy] = [(); 4].map(|()| evil.clone());
+        let status = v1::GetStatusResponse {
+            clusters: vec![cluster(&evil, None)],
+            findings: vec![v1::Finding { kind, subject, message, remedy, ..Default::default() }],
+            ..Default::default()
+        };
+        let text = standing(&status).describe(true);
+        assert!(text.lines().count() == 6 && !text.contains('\u{1b}'), "{text:?}");
+    }
+}

@@ -1,0 +1,99 @@
+//! Updates lead from the state before an entry to the one after it. Every entry of every test here is held
+//! against that, by rows that are compared one by one.
+
+use std::collections::BTreeMap;
+
+use coordinator_core::{Event, Happened, Scope, State};
+use proto_types::ClusterId;
+
+use crate::scenario::World;
+
+/// Beyond these, comparing all rows at each entry would take longer than the tests.
+const POINTS_MAX: usize = 400;
+
+/// What a client keeps: for each cluster and name a text.
+type Mirror = BTreeMap<(Option<ClusterId>, String), String>;
+
+fn cluster_text(row: &coordinator_core::Cluster, is_revoked: bool) -> String {
+    let keys = (row.signing_key, row.epoch, row.lineage);
+    format!("{} {:?} {keys:?} {:?} {is_revoked}", row.name, row.labels, row.kube_system_uid)
+}
+
+fn finding_text(row: &coordinator_core::Finding) -> String {
+    format!("{:?} {:?} {} {}", row.severity, row.since, row.message, row.remedy)
+}
+
+fn listed(state: &State) -> Option<Mirror> {
+    let mut mirror = Mirror::new();
+    for row in state.clusters() {
+        let party = state.party(&coordinator_core::PartyId::Agent(row.id));
+        let is_revoked = party.is_some_and(coordinator_core::PartyRow::is_revoked);
+        mirror.insert((Some(row.id), String::new()), cluster_text(row, is_revoked));
+        state.points(&row.id).nth(POINTS_MAX).is_none().then_some(())?;
+        for point in state.points(&row.id) {
+            mirror.insert((Some(row.id), point.sequence.to_string()), point.index.to_string());
+        }
+    }
+    for (key, row) in state.findings() {
+        let cluster = if let Scope::Cluster(id) = key.scope { Some(id) } else { None };
+        mirror.insert((cluster, format!("{key:?}")), finding_text(row));
+    }
+    Some(mirror)
+}
+
+/// # Panics
+/// When an update is missing, or one says nothing new.
+pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
+    let updates = before.watched().updates(after);
+    let is_new_log =
+        |event: &Event| matches!(event, Event::Restored { .. } | Event::RecoveredByForce { .. });
+    assert_eq!(updates.is_none(), events.iter().any(is_new_log), "{events:?}");
+    assert_eq!(updates.is_none(), before.log_id().get() != after.log_id().get());
+    let (Some(updates), Some(mut mirror), Some(expected)) =
+        (updates, listed(before), listed(after))
+    else {
+        return;
+    };
+    for update in updates {
+        let (row, was) = (update.cluster.as_deref(), mirror.len());
+        let id = row.map(|row| row.id);
+        let mut put =
+            |name, text: String| assert_ne!(mirror.insert((id, name), text.clone()), Some(text));
+        match &update.what {
+            Happened::Cluster { is_revoked, .. } => {
+                put(String::new(), cluster_text(row.unwrap(), *is_revoked))
+            }
+            Happened::Point(point) => put(point.sequence.to_string(), point.index.to_string()),
+            Happened::Finding(key, row) => put(format!("{key:?}"), finding_text(row)),
+            Happened::FindingCleared(key, _) => {
+                assert!(mirror.remove(&(id, format!("{key:?}"))).is_some())
+            }
+            Happened::PointsRemoved(sequences) => {
+                for sequence in sequences {
+                    mirror.remove(&(id, sequence.to_string()));
+                }
+                assert_eq!(was - mirror.len(), sequences.len());
+            }
+            Happened::ClusterDeleted => mirror.retain(|(of, _), _| *of != id),
+            Happened::Hold(sequence, hold) => {
+                assert!(after.holds_of(&id.unwrap()).any(|there| there == (*sequence, hold)));
+            }
+        }
+    }
+    assert_eq!(mirror, expected);
+}
+
+/// Maps of several levels, whose shared parts are passed over.
+#[test]
+fn updates_of_one_entry_among_hundreds_of_points_are_that_entrys() {
+    let mut world = World::with_first_point();
+    world.add_cluster(2);
+    world.commit_first(2);
+    for n in [1, 2].into_iter().cycle().take(POINTS_MAX) {
+        let before = world.state.watched();
+        world.commit_unchanged(n);
+        let updates = before.updates(&world.state).unwrap();
+        let [update] = &updates[..] else { panic!("{updates:?}") };
+        assert!(matches!(&update.what, Happened::Point(point) if Some(&**point) == world.head(n)));
+    }
+}

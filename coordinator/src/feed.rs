@@ -1,0 +1,139 @@
+//! The updates of the last log entries that this node applied, for watches to go on from. In memory: it
+//! begins at the snapshot that the node started from. All coordinators have the same for the same entry.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use coordinator_core::{Cluster, Happened, Update};
+use proto_types::{ClusterId, LogIndex, LogTime};
+
+/// Updates that are kept: an hour of a thousand clusters with a point a minute each.
+const KEPT: usize = 60_000;
+/// Removed points that take the room of one update.
+const REMOVED_PER_UPDATE: usize = 16;
+
+/// What one log entry did.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) index: LogIndex,
+    pub(crate) time: LogTime,
+    pub(crate) updates: Vec<Update>,
+}
+
+impl Entry {
+    fn weight(&self) -> usize {
+        let of = |update: &Update| match &update.what {
+            Happened::PointsRemoved(sequences) => sequences.len().div_ceil(REMOVED_PER_UPDATE),
+            _ => 1,
+        };
+        self.updates.iter().map(of).sum()
+    }
+}
+
+/// What is asked for is not kept; all after this index is.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Gone(pub(crate) LogIndex);
+
+#[derive(Default)]
+struct Kept {
+    /// All after this index is here.
+    floor: LogIndex,
+    entries: VecDeque<Arc<Entry>>,
+    weight: usize,
+    /// One row for all updates of a cluster that need its name and labels only: each point makes another.
+    rows: BTreeMap<ClusterId, Arc<Cluster>>,
+}
+
+/// See the module.
+#[derive(Clone, Default)]
+pub(crate) struct Feed(Arc<Mutex<Kept>>);
+
+impl Feed {
+    fn lock(&self) -> MutexGuard<'_, Kept> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Nothing is known of what happened up to `index`.
+    pub(crate) fn begin_after(&self, index: LogIndex) {
+        *self.lock() = Kept { floor: index, ..Kept::default() };
+    }
+
+    /// Notes what an entry did, before anybody can see its state.
+    pub(crate) fn push(&self, mut entry: Entry) {
+        if entry.updates.is_empty() {
+            return;
+        }
+        let mut kept = self.lock();
+        for Update { cluster, what } in &mut entry.updates {
+            let Some(row) = cluster else { continue };
+            match what {
+                Happened::Cluster { .. } => drop(kept.rows.insert(row.id, row.clone())),
+                Happened::ClusterDeleted => drop(kept.rows.remove(&row.id)),
+                _ => *row = kept.rows.entry(row.id).or_insert_with(|| row.clone()).clone(),
+            }
+        }
+        kept.weight += entry.weight();
+        kept.entries.push_back(Arc::new(entry));
+        while kept.weight > KEPT {
+            let Some(oldest) = kept.entries.pop_front() else { break };
+            kept.weight -= oldest.weight();
+            kept.floor = oldest.index;
+        }
+    }
+
+    /// The first `most` entries that did something after `after` and up to `last`.
+    pub(crate) fn between(
+        &self,
+        after: LogIndex,
+        last: LogIndex,
+        most: usize,
+    ) -> Result<Vec<Arc<Entry>>, Gone> {
+        let kept = self.lock();
+        if after < kept.floor {
+            return Err(Gone(kept.floor));
+        }
+        let first = kept.entries.partition_point(|entry| entry.index <= after);
+        let entries = kept.entries.range(first..).take_while(|entry| entry.index <= last);
+        Ok(entries.take(most).cloned().collect())
+    }
+
+    /// The earliest index after which all is here.
+    pub(crate) fn floor(&self) -> LogIndex {
+        self.lock().floor
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto_types::Sequence;
+
+    use super::*;
+
+    fn removal(index: u64, points: usize) -> Entry {
+        let what = Happened::PointsRemoved(vec![Sequence::new(1); points]);
+        let updates = vec![Update { cluster: None, what }];
+        Entry { index: LogIndex::new(index), time: LogTime::ZERO, updates }
+    }
+
+    #[test]
+    fn feed_gives_all_after_an_index_or_says_that_it_is_gone() {
+        let feed = Feed::default();
+        let between = |after, last, most| {
+            let found = feed.between(LogIndex::new(after), LogIndex::new(last), most);
+            found.map(|found| found.iter().map(|entry| entry.index.get()).collect::<Vec<_>>())
+        };
+        feed.begin_after(LogIndex::new(5));
+        for index in [7, 8, 12] {
+            feed.push(removal(index, 1));
+        }
+        assert_eq!(between(5, 20, 9), Ok(vec![7, 8, 12]));
+        assert_eq!(between(7, 11, 9), Ok(vec![8]));
+        assert_eq!(between(6, 20, 1), Ok(vec![7]));
+        assert_eq!(between(12, 20, 9), Ok(vec![]));
+        assert_eq!(between(4, 20, 9), Err(Gone(LogIndex::new(5))));
+
+        feed.push(removal(13, (KEPT - 1) * REMOVED_PER_UPDATE));
+        assert_eq!(between(7, 20, 9), Err(Gone(LogIndex::new(8))));
+        assert_eq!(between(8, 20, 9), Ok(vec![12, 13]));
+    }
+}

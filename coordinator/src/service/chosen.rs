@@ -1,0 +1,127 @@
+//! Which clusters and coordinators a request means: by name, by id, by labels.
+
+use coordinator_core::{Cluster, Labels, State};
+use proto::{ApiError, v1};
+use proto_types::{ClusterId, Code, NodeId};
+
+use super::{Shared, convert, members};
+
+/// The cluster of this name, or of this id in hexadecimal digits.
+pub(super) fn cluster<'a>(state: &'a State, text: &str) -> Result<&'a Cluster, ApiError> {
+    let by_id = text.parse::<ClusterId>().ok().and_then(|id| state.cluster(&id));
+    match (state.cluster_named(text), by_id) {
+        (Some(named), Some(other)) if named.id != other.id => Err(convert::invalid(format!(
+            "{text} is the name of one cluster and the id of another: say {} or {}",
+            named.id, other.name
+        ))),
+        (Some(row), _) | (None, Some(row)) => Ok(row),
+        (None, None) => Err(ApiError::new(
+            Code::ClusterNotFound,
+            format!(
+                "there is no cluster {text:?}; `strongroom cluster list` shows those there are"
+            ),
+        )),
+    }
+}
+
+/// The clusters that a list or a watch is about.
+#[derive(Debug, Clone)]
+pub(super) struct Choice {
+    one: Option<ClusterId>,
+    selector: Vec<v1::LabelTerm>,
+}
+
+impl Choice {
+    /// `named` is a name or an id, or empty.
+    pub(super) fn of(
+        state: &State,
+        named: &str,
+        selector: &[v1::LabelTerm],
+    ) -> Result<Self, ApiError> {
+        let one = (!named.is_empty()).then(|| cluster(state, named)).transpose()?;
+        Self::new(one.map(|row| row.id), selector)
+    }
+
+    pub(super) fn new(
+        one: Option<ClusterId>,
+        selector: &[v1::LabelTerm],
+    ) -> Result<Self, ApiError> {
+        /// Twice the labels of a cluster: each is held against every row.
+        const TERMS_MAX: usize = 64;
+        if selector.iter().any(|term| term.key.is_empty()) {
+            return Err(convert::invalid("selector: a term has no key"));
+        }
+        if selector.len() > TERMS_MAX {
+            return Err(convert::invalid(format!("selector: at most {TERMS_MAX} terms")));
+        }
+        let mut selector = selector.to_vec();
+        selector.iter_mut().for_each(|term| term.values.sort_unstable());
+        Ok(Self { one, selector })
+    }
+
+    /// Whether nothing is left out: what is of no cluster belongs to it then, too.
+    pub(super) const fn is_all(&self) -> bool {
+        self.one.is_none() && self.selector.is_empty()
+    }
+
+    pub(super) fn takes(&self, cluster: &Cluster) -> bool {
+        self.one.is_none_or(|one| one == cluster.id) && self.takes_labels(&cluster.labels)
+    }
+
+    fn takes_labels(&self, labels: &Labels) -> bool {
+        self.selector.iter().all(|term| {
+            let fits = |value| term.values.is_empty() || term.values.binary_search(value).is_ok();
+            labels.get(&term.key).is_some_and(fits) != term.negated
+        })
+    }
+
+    /// Those that it takes, by id.
+    pub(super) fn clusters<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Cluster> {
+        state.clusters().filter(|cluster| self.takes(cluster))
+    }
+}
+
+impl Shared {
+    /// The coordinator that a request names in one of two fields; 0 where it names none.
+    pub(super) async fn node(&self, id: u64, name: &str) -> Result<NodeId, ApiError> {
+        if name.is_empty() {
+            return Ok(NodeId::new(id));
+        }
+        if id != 0 {
+            return Err(convert::invalid("node_id, node_name: give one of the two"));
+        }
+        let known = members::known(&self.view(false).await?);
+        let found = known.into_iter().find(|(_, member)| member.name == name);
+        found.map(|(id, _)| id).ok_or_else(|| {
+            convert::invalid(format!(
+                "there is no coordinator {name:?}; `strongroom status` lists them"
+            ))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_selector_takes_what_kubernetes_takes() {
+        let labels = Labels::from([("env".to_owned(), "prod".to_owned())]);
+        for (key, values, negated, is_taken) in [
+            ("env", &["test", "prod"][..], false, true),
+            ("env", &["test"], false, false),
+            ("env", &["prod"], true, false),
+            ("tier", &["gold"], true, true),
+            ("env", &[], false, true),
+            ("tier", &[], false, false),
+            ("env", &[], true, false),
+            ("tier", &[], true, true),
+        ] {
+            let values = values.iter().map(ToString::to_string).collect();
+            let term = v1::LabelTerm { key: key.to_owned(), values, negated };
+            let choice = Choice::new(None, std::slice::from_ref(&term)).unwrap();
+            assert_eq!(choice.takes_labels(&labels), is_taken, "{term:?}");
+        }
+        assert!(Choice::new(None, &[v1::LabelTerm::default()]).is_err());
+    }
+}

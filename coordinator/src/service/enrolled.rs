@@ -1,0 +1,151 @@
+//! The list of who is enrolled, which tokens are open and who waits: three kinds of rows, in one run of pages.
+
+use coordinator_core::{EnrolGrant, PartyId, State};
+use prost::Message;
+use proto::{ApiError, v1};
+use proto_types::LogTime;
+
+use super::chosen::Choice;
+use super::pages::{Place, Wanted};
+use super::{Shared, convert, members};
+
+enum Row {
+    Party(v1::PartyCertificate),
+    Token(v1::OpenToken),
+    Waiting(v1::WaitingAgent),
+}
+
+impl Row {
+    fn place(&self) -> Place {
+        match self {
+            Self::Party(party) => place(party),
+            Self::Token(token) => Place::default().number(3).id(&token.token_hash),
+            Self::Waiting(agent) => Place::default().number(4).id(&agent.cluster_id),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Party(party) => party.encoded_len(),
+            Self::Token(token) => token.encoded_len(),
+            Self::Waiting(agent) => agent.encoded_len(),
+        }
+    }
+}
+
+/// Coordinators, agents, operators: each as the state orders them.
+pub(super) fn place(party: &v1::PartyCertificate) -> Place {
+    match &*party.kind {
+        "coordinator" => Place::default().number(0).number(party.node_id),
+        "agent" => Place::default().number(1).id(&party.cluster_id),
+        _ => Place::default().number(2).text(&party.name),
+    }
+}
+
+impl Shared {
+    pub(super) async fn enrolments(
+        &self,
+        request: &v1::ListEnrolmentsRequest,
+    ) -> Result<v1::ListEnrolmentsResponse, ApiError> {
+        let wanted = Wanted::or_all(request)?;
+        let view = self.view(request.stale).await?;
+        let now = self.raft.log_time_now().await;
+        let state = &view.state;
+        let choice = Choice::of(state, &request.cluster, &request.selector)?;
+        let nodes = members::known(&view);
+        let name_of = |party: &PartyId| match party {
+            PartyId::Coordinator(id) => {
+                let node = nodes.iter().find(|(node, _)| *node == id);
+                node.map(|(_, member)| member.name.clone()).unwrap_or_default()
+            }
+            PartyId::Agent(id) => state.cluster(id).map(|c| c.name.clone()).unwrap_or_default(),
+            PartyId::Operator(name) => name.clone(),
+        };
+        let parties = state.parties().filter(|(party, _)| match party {
+            PartyId::Agent(id) => {
+                state.cluster(id).map_or(choice.is_all(), |row| choice.takes(row))
+            }
+            PartyId::Coordinator(_) | PartyId::Operator(_) => choice.is_all(),
+        });
+        let parties = parties.map(|(party, row)| {
+            let (kind, node_id, cluster) = match party {
+                PartyId::Coordinator(node) => ("coordinator", node.get(), None),
+                PartyId::Agent(cluster) => ("agent", 0, Some(cluster)),
+                PartyId::Operator(_) => ("operator", 0, None),
+            };
+            v1::PartyCertificate {
+                kind: kind.to_owned(),
+                node_id,
+                cluster_id: cluster.map(|c| convert::bytes_of(c.as_bytes())).unwrap_or_default(),
+                name: name_of(party),
+                role: row.role.map(|role| role.as_str().to_owned()).unwrap_or_default(),
+                generation: row.issued,
+                revoked: row.is_revoked(),
+                since_ms: row.since.as_millis(),
+                ends_ms: row.ends.as_millis(),
+            }
+        });
+        let mut rows: Vec<Row> = parties.map(Row::Party).collect();
+        if choice.is_all() {
+            rows.extend(open_tokens(state, now).into_iter().map(Row::Token));
+            rows.extend(waiting(state).into_iter().map(Row::Waiting));
+        }
+        let page =
+            wanted.cut_by(rows.into_iter().map(|row| (row.place(), row)), |row| row, Row::bytes);
+        let mut answer = v1::ListEnrolmentsResponse {
+            read: Some(self.read_info(&view, request.stale)),
+            next_page_token: page.next_token,
+            total_size: Some(page.total),
+            ..Default::default()
+        };
+        for row in page.rows {
+            match row {
+                Row::Party(party) => answer.parties.push(party),
+                Row::Token(token) => answer.tokens.push(token),
+                Row::Waiting(agent) => answer.waiting.push(agent),
+            }
+        }
+        Ok(answer)
+    }
+}
+
+fn open_tokens(state: &State, now: LogTime) -> Vec<v1::OpenToken> {
+    let open = state.enrol_tokens().filter(|(_, token)| token.left > 0 && token.expires > now);
+    open.map(|(hash, token)| {
+        let mut message = v1::OpenToken {
+            token_hash: convert::bytes_of(&hash[..8]),
+            left: token.left,
+            expires_ms: token.expires.as_millis(),
+            ..Default::default()
+        };
+        match &token.grant {
+            EnrolGrant::Cluster { name, labels, .. } => {
+                message.cluster.clone_from(name);
+                message.labels = labels.clone().into_iter().collect();
+            }
+            EnrolGrant::Operator { name, role, .. } => {
+                message.operator.clone_from(name);
+                message.role = role.as_str().to_owned();
+            }
+            EnrolGrant::Clusters { labels } => {
+                message.labels = labels.clone().into_iter().collect();
+            }
+        }
+        message
+    })
+    .collect()
+}
+
+fn waiting(state: &State) -> Vec<v1::WaitingAgent> {
+    let all = state.waiting().map(|(cluster, row)| v1::WaitingAgent {
+        cluster_id: convert::bytes_of(cluster.as_bytes()),
+        name: row.name.clone(),
+        labels: row.labels.clone().into_iter().collect(),
+        signing_key: convert::bytes_of(row.signing_key.as_bytes()),
+        kube_system_uid: row.kube_system_uid.clone().unwrap_or_default(),
+        since_ms: row.since.as_millis(),
+        token_hash: convert::bytes_of(&row.enrolled.token[..8]),
+        rejected: row.rejected,
+    });
+    all.collect()
+}

@@ -1,0 +1,132 @@
+//! Lists of clusters and findings: which rows, in which order, and what each says.
+
+use std::collections::BTreeMap;
+
+use coordinator_core::{Cluster, Finding, FindingKey, Scope, State};
+use proto::{ApiError, v1};
+use proto_types::ClusterId;
+
+use super::chosen::Choice;
+use super::convert;
+use super::pages::{Page, Place, Wanted};
+use crate::keeper::Look;
+
+/// A value of a newer schema must not be taken for none.
+fn known<E: TryFrom<i32>>(value: i32, field: &str) -> Result<E, ApiError> {
+    E::try_from(value).map_err(|_| convert::invalid(format!("{field}: {value} is not known here")))
+}
+
+/// Sealed bytes of one copy, by cluster.
+pub(super) fn stored(state: &State) -> BTreeMap<ClusterId, u64> {
+    let mut stored = BTreeMap::new();
+    for (_, row) in state.bundles() {
+        *stored.entry(row.facts.cluster).or_default() += row.facts.bytes;
+    }
+    stored
+}
+
+/// When its last good point was committed; 0: it has none.
+fn proved_ms(state: &State, cluster: &Cluster) -> u64 {
+    state.newest_proved_point(&cluster.id).map_or(0, |point| point.committed.as_millis())
+}
+
+fn place(
+    state: &State,
+    cluster: &Cluster,
+    order: v1::ClusterOrder,
+    stored: &BTreeMap<ClusterId, u64>,
+) -> Place {
+    let place = Place::default();
+    let place = match order {
+        v1::ClusterOrder::Unspecified => return place.id(cluster.id.as_bytes()),
+        v1::ClusterOrder::Name => place,
+        v1::ClusterOrder::OldestProved => place.number(proved_ms(state, cluster)),
+        v1::ClusterOrder::Largest => {
+            place.number(u64::MAX - stored.get(&cluster.id).copied().unwrap_or(0))
+        }
+    };
+    place.text(&cluster.name)
+}
+
+pub(super) fn clusters(
+    state: &State,
+    request: &v1::ListClustersRequest,
+) -> Result<Page<v1::Cluster>, ApiError> {
+    let wanted = Wanted::or_all(request)?;
+    let choice = Choice::of(state, &request.cluster, &request.selector)?;
+    let order = known(request.order, "order")?;
+    let stored = if order == v1::ClusterOrder::Largest { stored(state) } else { BTreeMap::new() };
+    let rows = choice.clusters(state).map(|row| (place(state, row, order, &stored), row));
+    Ok(wanted.cut(rows, |row| convert::cluster(state, row)))
+}
+
+pub(super) fn statuses(
+    state: &State,
+    look: &Look,
+    request: &v1::ListClusterStatusesRequest,
+) -> Result<Page<v1::ClusterStatus>, ApiError> {
+    let wanted = Wanted::of(request)?;
+    let choice = Choice::of(state, &request.cluster, &request.selector)?;
+    let order = known(request.order, "order")?;
+    let stored = stored(state);
+    let since = request.not_proved_since_ms;
+    let rows = choice.clusters(state).filter(|row| since == 0 || proved_ms(state, row) < since);
+    let rows = rows.map(|row| (place(state, row, order, &stored), row));
+    Ok(wanted.cut(rows, |row| status(state, row, &stored, look)))
+}
+
+pub(super) fn status(
+    state: &State,
+    cluster: &Cluster,
+    stored: &BTreeMap<ClusterId, u64>,
+    look: &Look,
+) -> v1::ClusterStatus {
+    let point = |row| convert::point_seen(state, row, look, convert::point(state, row, cluster));
+    v1::ClusterStatus {
+        cluster: Some(convert::cluster(state, cluster)),
+        newest: state.newest_point(&cluster.id).map(point),
+        newest_proved: state.newest_proved_point(&cluster.id).map(point),
+        points: state.points(&cluster.id).count() as u64,
+        stored_bytes: stored.get(&cluster.id).copied().unwrap_or_default(),
+    }
+}
+
+fn cluster_of<'a>(state: &'a State, key: &FindingKey) -> Option<&'a Cluster> {
+    match key.scope {
+        Scope::Cluster(id) => state.cluster(&id),
+        Scope::Fleet | Scope::Node(_) => None,
+    }
+}
+
+pub(super) fn finding(state: &State, key: &FindingKey, row: &Finding) -> v1::Finding {
+    convert::finding(key, row, cluster_of(state, key))
+}
+
+pub(super) fn findings(
+    state: &State,
+    request: &v1::ListFindingsRequest,
+) -> Result<Page<v1::Finding>, ApiError> {
+    let wanted = Wanted::of(request)?;
+    let choice = Choice::of(state, &request.cluster, &request.selector)?;
+    let least: v1::Severity = known(request.severity_min, "severity_min")?;
+    let rows = state.findings().filter(|(key, row)| {
+        cluster_of(state, key).map_or(choice.is_all(), |cluster| choice.takes(cluster))
+            && v1::Severity::from(row.severity) >= least
+            && (request.kind.is_empty() || request.kind == key.kind)
+    });
+    let place = |key: &FindingKey, row: &Finding| {
+        let mut place = Place::default();
+        if request.worst_first {
+            let milder = v1::Severity::Critical as u64 - v1::Severity::from(row.severity) as u64;
+            place = place.number(milder).number(row.since.as_millis());
+        }
+        let place = match key.scope {
+            Scope::Fleet => place.number(0),
+            Scope::Node(node) => place.number(1).number(node.get()),
+            Scope::Cluster(id) => place.number(2).id(id.as_bytes()),
+        };
+        place.text(&key.kind).text(&key.subject)
+    };
+    let rows = rows.map(|(key, row)| (place(key, row), (key, row)));
+    Ok(wanted.cut(rows, |(key, row)| finding(state, key, row)))
+}

@@ -1,0 +1,195 @@
+//! Pages of a list. Each row has a place in the list's order, and a page's token is the place of its last
+//! row: so it is good on every coordinator, for ever, and rows that come or go shift nothing.
+
+use prost::Message;
+use proto::ApiError;
+use proto::pages::PageRequest;
+
+use super::convert::invalid;
+
+/// Rows of a page.
+const ROWS_MAX: usize = proto::pages::ROWS_MAX as usize;
+/// A page ends with the row that takes it beyond this. Clients take 4 MiB.
+const BYTES_MAX: usize = 1 << 20;
+
+/// Where a row stands: its parts, compared one after the other.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place(Vec<u8>);
+
+impl Place {
+    pub(super) fn number(self, number: u64) -> Self {
+        self.id(&number.to_be_bytes())
+    }
+
+    /// Bytes of a length that all rows have.
+    pub(super) fn id(mut self, id: &[u8]) -> Self {
+        self.0.extend(id);
+        self
+    }
+
+    /// Text without control characters.
+    pub(super) fn text(self, text: &str) -> Self {
+        self.id(text.as_bytes()).id(&[0])
+    }
+}
+
+/// Which page of which list is asked for.
+#[derive(Debug)]
+pub(super) struct Wanted {
+    /// `None`: all, however much that is.
+    rows: Option<usize>,
+    after: Option<Place>,
+    /// Of what chooses and orders the rows.
+    question: u32,
+}
+
+/// A page, and what follows.
+pub(super) struct Page<M> {
+    pub(super) rows: Vec<M>,
+    /// Empty: there are no more.
+    pub(super) next_token: String,
+    /// Rows of all pages.
+    pub(super) total: u64,
+}
+
+impl Wanted {
+    pub(super) fn of(request: &impl PageRequest) -> Result<Self, ApiError> {
+        let (size, token) = request.page();
+        Self::new(size, token, &request.question())
+    }
+
+    /// A token is good for no other `question`.
+    fn new(size: u64, token: &str, question: &impl Message) -> Result<Self, ApiError> {
+        let question = crc32c::crc32c(&question.encode_to_vec());
+        let rows = usize::try_from(size).ok().filter(|rows| (1..=ROWS_MAX).contains(rows));
+        let mut wanted = Self { rows: Some(rows.unwrap_or(ROWS_MAX)), after: None, question };
+        if !token.is_empty() {
+            let place = token.split_once('.').and_then(|(_, place)| hex::decode(place).ok());
+            let place = place.map(Place).filter(|place| wanted.token(place) == token);
+            wanted.after = Some(place.ok_or_else(|| {
+                invalid(
+                    "page_token: give the next_page_token of the page before, unchanged, with the same \
+                     filters and order",
+                )
+            })?);
+        }
+        Ok(wanted)
+    }
+
+    /// The same for a list that older clients know without pages: who asks for none gets all.
+    pub(super) fn or_all(request: &impl PageRequest) -> Result<Self, ApiError> {
+        let wanted = Self::of(request)?;
+        let is_paged = request.page() != (0, "");
+        Ok(Self { rows: wanted.rows.filter(|_| is_paged), ..wanted })
+    }
+
+    fn token(&self, place: &Place) -> String {
+        format!("{:08x}.{}", crc32c::crc32c_append(self.question, &place.0), hex::encode(&place.0))
+    }
+
+    /// The page out of all rows, which may come in any order and have a place each of their own. Only those
+    /// of the page become messages, of which `bytes` says how long they are.
+    pub(super) fn cut_by<R, M>(
+        &self,
+        rows: impl IntoIterator<Item = (Place, R)>,
+        mut message: impl FnMut(R) -> M,
+        bytes: impl Fn(&M) -> usize,
+    ) -> Page<M> {
+        let mut rows: Vec<(Place, R)> = rows.into_iter().collect();
+        let total = rows.len() as u64;
+        rows.retain(|(place, _)| self.after.as_ref().is_none_or(|after| place > after));
+        let left = rows.len();
+        if let Some(most) = self.rows.filter(|most| *most < left) {
+            rows.select_nth_unstable_by(most, |one, other| one.0.cmp(&other.0));
+            rows.truncate(most);
+        }
+        rows.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        let mut page = Page { rows: Vec::new(), next_token: String::new(), total };
+        let (mut filled, mut last) = (0, Place::default());
+        for (place, row) in rows {
+            if self.rows.is_some() && filled > BYTES_MAX {
+                break;
+            }
+            let message = message(row);
+            filled += bytes(&message);
+            page.rows.push(message);
+            last = place;
+        }
+        if page.rows.len() < left {
+            page.next_token = self.token(&last);
+        }
+        page
+    }
+
+    /// [`Self::cut_by`] where a row is one message.
+    pub(super) fn cut<R, M: Message>(
+        &self,
+        rows: impl IntoIterator<Item = (Place, R)>,
+        message: impl FnMut(R) -> M,
+    ) -> Page<M> {
+        self.cut_by(rows, message, Message::encoded_len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
+
+    use super::*;
+
+    fn page(rows: &BTreeSet<(u64, String)>, size: u64, token: &str) -> Page<(u64, String)> {
+        let wanted = Wanted::new(size, token, &7_u32).unwrap();
+        let placed =
+            rows.iter().rev().map(|row| (Place::default().number(row.0).text(&row.1), row));
+        wanted.cut_by(placed, Clone::clone, |row| row.1.len())
+    }
+
+    proptest! {
+        #[test]
+        fn pages_have_each_row_that_stays_once_and_in_order(
+            stay in prop::collection::btree_set((0..3_u64, "[ab-]{0,3}"), 0..40),
+            passing in prop::collection::vec((0..3_u64, "[a-c]{0,3}c"), 0..40),
+            size in 1..9_u64,
+        ) {
+            let (mut seen, mut token, mut passing) = (Vec::new(), String::new(), passing.into_iter());
+            loop {
+                let rows = stay.iter().cloned().chain(passing.next()).collect();
+                let page = page(&rows, size, &token);
+                prop_assert!(page.rows.len() as u64 <= size && page.total == rows.len() as u64);
+                seen.extend(page.rows.into_iter().filter(|row| stay.contains(row)));
+                token = page.next_token;
+                if token.is_empty() {
+                    break;
+                }
+            }
+            prop_assert_eq!(seen, Vec::from_iter(stay));
+        }
+
+        #[test]
+        fn pages_refuse_a_token_that_was_changed(at in any::<prop::sample::Index>(), with in any::<char>()) {
+            let rows = BTreeSet::from([(1, "a".to_owned()), (1, "b".to_owned())]);
+            let token = page(&rows, 1, "").next_token;
+            let mut changed: Vec<char> = token.chars().collect();
+            changed[at.index(token.len())] = with;
+            let changed = String::from_iter(changed);
+            prop_assert_eq!(Wanted::new(1, &changed, &7_u32).is_ok(), changed == token);
+            prop_assert!(Wanted::new(1, &token, &8_u32).is_err());
+        }
+    }
+
+    #[test]
+    fn pages_end_by_bytes_and_by_rows_unless_an_older_client_asks() {
+        let long: BTreeSet<_> = (0..9).map(|n| (n, "x".repeat(BYTES_MAX / 2 + 1))).collect();
+        assert_eq!(page(&long, 9, "").rows.len(), 2);
+        let many: BTreeSet<_> = (0..10_000).map(|n| (n, String::new())).collect();
+        for size in [0, u64::MAX] {
+            assert_eq!(page(&many, size, "").rows.len(), ROWS_MAX);
+        }
+        let rows = (0..10_000).map(|n| (Place::default().number(n), "x".repeat(200)));
+        let all =
+            Wanted::or_all(&proto::v1::ListHoldsRequest::default()).unwrap().cut(rows, |row| row);
+        assert_eq!((all.rows.len(), &*all.next_token), (10_000, ""));
+    }
+}

@@ -1,0 +1,222 @@
+//! Watches: each follows this node's feed from the place that its client has come to.
+
+use std::time::Duration;
+
+use coordinator_core::{Happened, State, Update};
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use prost::Message;
+use proto::identity::Role;
+use proto::v1::updates_server::Updates;
+use proto::{ApiError, v1};
+use proto_types::{ClusterId, Code, LogIndex};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use super::chosen::{self, Choice};
+use super::{Shared, convert};
+use crate::auth::Caller;
+use crate::feed::{Entry, Gone};
+use crate::raft::Published;
+
+/// How often a majority is asked whether this node still hears of everything. The schema promises an answer
+/// every five seconds.
+const CONFIRM_EVERY: Duration = Duration::from_secs(4);
+/// An answer ends with the entry that takes it beyond this.
+const BYTES_MAX: usize = 256 << 10;
+/// Entries that are looked through without a pause.
+const ENTRIES_MAX: usize = 512;
+
+/// The `Updates` service.
+pub(crate) struct UpdatesService(pub(crate) Shared);
+
+struct Watch {
+    shared: Shared,
+    caller: Caller,
+    choice: Choice,
+    published: watch::Receiver<Published>,
+    log_id: u64,
+    /// All up to here was told, or is nothing that was asked for.
+    after: LogIndex,
+    /// When a majority is asked next; `None`: one was just asked, and the client is owed an answer.
+    confirm_at: Option<Instant>,
+}
+
+fn gone(why: &str, oldest: LogIndex) -> ApiError {
+    let message = format!("{why}: list anew, and watch after the list's `read`");
+    ApiError::new(Code::UpdatesGone, message).with_fact("oldest_log_index", oldest)
+}
+
+impl From<Gone> for ApiError {
+    fn from(Gone(oldest): Gone) -> Self {
+        gone(&format!("this coordinator has the updates after log index {oldest} only"), oldest)
+    }
+}
+
+fn is_chosen(choice: &Choice, update: &Update) -> bool {
+    let was_chosen = match &update.what {
+        Happened::Cluster { before: Some(before), .. } => choice.takes(before),
+        _ => false,
+    };
+    was_chosen || update.cluster.as_ref().map_or(choice.is_all(), |cluster| choice.takes(cluster))
+}
+
+fn message(state: &State, entry: &Entry, update: &Update) -> v1::Update {
+    use v1::update::What;
+    let cluster = update.cluster.as_deref();
+    let what = match &update.what {
+        Happened::Cluster { is_revoked, .. } => {
+            cluster.map(|row| What::Cluster(convert::cluster_as(row, *is_revoked)))
+        }
+        Happened::ClusterDeleted => {
+            cluster.map(|row| What::ClusterDeleted(convert::cluster_as(row, true)))
+        }
+        Happened::Point(point) => cluster.map(|row| What::Point(convert::point(state, point, row))),
+        Happened::PointsRemoved(sequences) => {
+            let sequences = sequences.iter().map(|sequence| sequence.get()).collect();
+            Some(What::PointsRemoved(v1::RemovedPoints { sequences }))
+        }
+        Happened::Finding(key, row) => Some(What::Finding(convert::finding(key, row, cluster))),
+        Happened::FindingCleared(key, row) => {
+            Some(What::FindingCleared(convert::finding(key, row, cluster)))
+        }
+        Happened::Hold(sequence, hold) => {
+            cluster.map(|row| What::Hold(convert::hold(row, *sequence, hold)))
+        }
+    };
+    v1::Update {
+        log_index: entry.index.get(),
+        time_ms: entry.time.as_millis(),
+        cluster_id: cluster.map(|row| convert::bytes_of(row.id.as_bytes())).unwrap_or_default(),
+        cluster_name: cluster.map(|row| row.name.clone()).unwrap_or_default(),
+        what,
+    }
+}
+
+impl Watch {
+    async fn begin(
+        shared: &Shared,
+        caller: Caller,
+        request: v1::WatchRequest,
+    ) -> Result<Self, ApiError> {
+        let view = shared.view(false).await?;
+        let (feed, log_id) = (&shared.feed, view.state.log_id().get());
+        let after = request.after.map_or(view.applied, |read| LogIndex::new(read.log_index));
+        if request.after.is_some_and(|read| ![0, log_id].contains(&read.log_id)) {
+            return Err(gone("the fleet was restored or recovered by force since", feed.floor()));
+        }
+        if after > view.applied {
+            let why = format!("the log ends at index {}, before {after}", view.applied);
+            return Err(gone(&why, feed.floor()));
+        }
+        feed.between(after, after, 0)?;
+        let one = match &*request.cluster {
+            "" => None,
+            named => Some(match chosen::cluster(&view.state, named) {
+                Ok(cluster) => cluster.id,
+                Err(error) if error.code() == Code::ClusterNotFound => {
+                    let since = feed.between(after, view.applied, usize::MAX)?;
+                    deleted(since.iter().map(AsRef::as_ref), named).ok_or(error)?
+                }
+                Err(error) => return Err(error),
+            }),
+        };
+        Ok(Self {
+            choice: Choice::new(one, &request.selector)?,
+            published: shared.raft.watch(),
+            shared: shared.clone(),
+            caller,
+            log_id,
+            after,
+            confirm_at: None,
+        })
+    }
+
+    /// What the feed has next, up to the state that is published. Moves on over it.
+    fn take(&mut self, view: &Published) -> Result<Vec<v1::Update>, ApiError> {
+        let entries = self.shared.feed.between(self.after, view.applied, ENTRIES_MAX)?;
+        let (mut updates, mut bytes) = (Vec::new(), 0);
+        for entry in &entries {
+            for update in entry.updates.iter().filter(|update| is_chosen(&self.choice, update)) {
+                let update = message(&view.state, entry, update);
+                bytes += update.encoded_len();
+                updates.push(update);
+            }
+            self.after = entry.index;
+            if bytes > BYTES_MAX {
+                return Ok(updates);
+            }
+        }
+        if entries.len() < ENTRIES_MAX {
+            self.after = view.applied;
+        }
+        Ok(updates)
+    }
+
+    async fn next(&mut self) -> Result<v1::WatchResponse, ApiError> {
+        loop {
+            if self.confirm_at.is_some_and(|at| at <= Instant::now()) {
+                // Cut off from the others, this node would be silent like a fleet in which nothing happens.
+                let view = self.shared.view(false).await?;
+                self.caller.require_valid(&view.state, self.shared.env.clock.now())?;
+                self.confirm_at = None;
+            }
+            let view = self.published.borrow_and_update().clone();
+            let updates = self.take(&view)?;
+            let is_behind = self.after < view.applied;
+            if !updates.is_empty() || (self.confirm_at.is_none() && !is_behind) {
+                self.confirm_at.get_or_insert_with(|| Instant::now() + CONFIRM_EVERY);
+                let (log_index, log_id) = (self.after.get(), self.log_id);
+                let read =
+                    v1::ReadInfo { log_index, log_id, ..self.shared.read_info(&view, false) };
+                return Ok(v1::WatchResponse { read: Some(read), updates });
+            }
+            match self.confirm_at.filter(|_| !is_behind) {
+                Some(at) => {
+                    let changed = tokio::time::timeout_at(at, self.published.changed()).await;
+                    if matches!(changed, Ok(Err(_))) {
+                        return Err(ending());
+                    }
+                }
+                None => tokio::task::yield_now().await,
+            }
+        }
+    }
+}
+
+/// The cluster of this name or id that one of these entries deleted: its watch still has that to tell.
+fn deleted<'a>(entries: impl Iterator<Item = &'a Entry>, named: &str) -> Option<ClusterId> {
+    let updates = entries.flat_map(|entry| &entry.updates);
+    let gone = updates.filter(|update| update.what == Happened::ClusterDeleted);
+    let mut rows = gone.filter_map(|update| update.cluster.as_deref());
+    rows.find(|row| row.name == named || named.parse().ok() == Some(row.id)).map(|row| row.id)
+}
+
+fn ending() -> ApiError {
+    ApiError::new(Code::Unavailable, "this coordinator is being stopped; go on at another one")
+}
+
+#[tonic::async_trait]
+impl Updates for UpdatesService {
+    type WatchStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
+
+    async fn watch(
+        &self,
+        request: Request<v1::WatchRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let work = async {
+            let caller = self.0.caller(&request)?;
+            caller.operator("watch the fleet", Role::Viewer)?;
+            let watch = Watch::begin(&self.0, caller, request.into_inner()).await?;
+            // Made as they are read: a client that reads nothing costs nothing.
+            let answers = futures::stream::try_unfold(watch, |mut watch| async move {
+                let stopping = watch.shared.stopping.clone();
+                let answer = stopping.run_until_cancelled(watch.next()).await;
+                Ok(Some((answer.unwrap_or_else(|| Err(ending()))?, watch)))
+            });
+            Ok(answers.boxed())
+        };
+        self.0.answer("Watch", work).await
+    }
+}

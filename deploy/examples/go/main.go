@@ -1,0 +1,67 @@
+// The ten clusters that are most behind, then each new point: client FLEET_ID OPERATOR_DIR HOST:PORT...
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"time"
+
+	pb "example.com/client/strongroom/v1"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/status"
+)
+
+var after *pb.ReadInfo // the place in the log up to which all is known
+
+func follow(fleetID, dir, address string) error {
+	ca, errCA := os.ReadFile(dir + "/ca.pem")
+	own, errOwn := tls.LoadX509KeyPair(dir+"/operator.pem", dir+"/operator.key")
+	config := &tls.Config{ServerName: "coordinator." + fleetID + ".strongroom.internal", RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{own}}
+	config.RootCAs.AppendCertsFromPEM(ca)
+	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(credentials.NewTLS(config)), grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second}))
+	if err = errors.Join(errCA, errOwn, err); err != nil {
+		log.Fatal(err)
+	}
+	defer conn.Close()
+	if after == nil {
+		page, err := pb.NewFleetClient(conn).ListClusterStatuses(context.Background(), &pb.ListClusterStatusesRequest{Order: pb.ClusterOrder_CLUSTER_ORDER_OLDEST_PROVED, PageSize: 10})
+		if err != nil {
+			return err
+		}
+		for _, row := range page.Clusters {
+			fmt.Printf("%s has %d points\n", row.Cluster.Name, row.Points)
+		}
+		after = page.Read
+	}
+	watch, err := pb.NewUpdatesClient(conn).Watch(context.Background(), &pb.WatchRequest{After: after})
+	for err == nil {
+		var answer *pb.WatchResponse
+		if answer, err = watch.Recv(); err == nil {
+			for _, update := range answer.Updates {
+				if point := update.GetPoint(); point != nil {
+					fmt.Printf("%s@%d\n", point.ClusterName, point.Sequence)
+				}
+			}
+			after = answer.Read
+		}
+	}
+	return err
+}
+
+func main() {
+	for turn, addresses := 0, os.Args[3:]; ; turn++ {
+		err := follow(os.Args[1], os.Args[2], addresses[turn%len(addresses)])
+		if log.Print(err); status.Code(err) == codes.OutOfRange {
+			after = nil
+		}
+		time.Sleep(time.Second)
+	}
+}

@@ -1,0 +1,111 @@
+//! The example clients against a fleet that was founded as people do, under a certificate that renews itself.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use proto_types::env::{Clock, SystemClock};
+use tests::binary::workspace;
+use tests::peers::{client, clients_available, tied};
+use tests::wait::until_so;
+use tests::{Cli, Founded};
+
+use crate::enroll::{Enrolled, cluster_token, enroll_operator, loopback, operate, text};
+
+/// Asks for the schema as Python's own library does, which speaks the older version only.
+const REFLECTION: &str = "\
+import grpc, pathlib, sys
+from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
+files = [pathlib.Path(sys.argv[2], name).read_bytes() for name in ('ca.pem', 'operator.key', 'operator.pem')]
+name = [('grpc.ssl_target_name_override', f'coordinator.{sys.argv[1]}.strongroom.internal')]
+schema = ProtoReflectionDescriptorDatabase(grpc.secure_channel(sys.argv[3], grpc.ssl_channel_credentials(*files), name))
+print(*schema.get_services(), schema.FindFileContainingSymbol('strongroom.v1.WatchRequest').name)";
+
+fn lines(path: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(path).expect("what a client printed");
+    text.lines().map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_renewal() {
+    if let Err(why) = clients_available() {
+        return tests::skip::skip("grpc_clients_*", &why);
+    }
+    let [python, go] = ["python", "go"].map(|language| client(language).expect("a client"));
+    let mut fleet = Founded::found(loopback(1)).await;
+    assert!(fleet.hosts[0].stop().await.success());
+    let config = fleet.hosts[0].directory().join("coordinator.toml");
+    let said = std::fs::read_to_string(&config).expect("coordinator.toml");
+    std::fs::write(&config, said + "\n[certificates]\noperator_seconds = 24\n").expect("written");
+    fleet.hosts[0].start();
+    fleet.serves().await;
+    let mut agent = Enrolled::in_directory(&fleet, "harbour");
+    let _ = agent.enroll(&cluster_token(&fleet, &["harbour"]).await, &[]).await.success();
+    agent.start().await;
+    let _ = agent.backup().await.success();
+    let status = fleet.json(0, &["status"]).await;
+    let first = status["clusters"][0]["points"].as_u64().expect("points");
+
+    let dashboard = enroll_operator(&fleet, "dashboard", "viewer", &[]).await;
+    let ends = SystemClock.now().plus_millis(24_000);
+    // Nobody listens at the first address.
+    let nobody = tests::ports::Port::reserve();
+    let nobody = nobody.address();
+    let (id, address) = (status["fleet_id"].as_str().expect("an id"), fleet.hosts[0].address());
+    let address = address.to_owned();
+    let mut asking = Command::new(&python);
+    asking.args(["-c", REFLECTION, id, text(&dashboard), &address]);
+    let told = Cli::finish(asking).await.success().stdout;
+    assert!(told.contains("strongroom.v1.Updates") && told.contains("v1/updates.proto"), "{told}");
+
+    let mut in_python = tied(&python);
+    in_python.arg(workspace().join("deploy/examples/python/client.py"));
+    in_python.env("PYTHONPATH", workspace().join("proto"));
+    let mut clients = [("python", in_python), ("go", tied(&go))].map(|(name, mut command)| {
+        let out = fleet.directory().join(name);
+        command.args([id, text(&dashboard), &nobody, &address]).stdin(Stdio::piped());
+        command.stdout(std::fs::File::create(&out).expect("a file"));
+        command.stderr(std::fs::File::create(out.with_extension("errors")).expect("a file"));
+        (command.spawn().expect("it starts"), out)
+    });
+    let mut expected = vec![format!("harbour has {first} points")];
+    for round in 0..4 {
+        match round {
+            2 => {
+                fleet.hosts[0].kill();
+                fleet.hosts[0].start();
+                fleet.serves().await;
+            }
+            3 => {
+                until_so("the first certificate has ended", async || {
+                    let _ = operate(&dashboard, &["status", "--wait"]).await.success();
+                    SystemClock.now() > ends.plus_millis(5000)
+                })
+                .await;
+            }
+            _ => {}
+        }
+        if round > 0 {
+            let _ = agent.backup().await.success();
+            expected.push(format!("harbour@{}", first + round));
+        }
+        for (_, out) in &clients {
+            until_so(&format!("{} has {expected:?}", out.display()), async || {
+                // The timer of the page.
+                let _ = operate(&dashboard, &["status", "--wait"]).await.success();
+                lines(out).len() >= expected.len()
+            })
+            .await;
+            assert_eq!(lines(out), expected);
+        }
+    }
+    for (process, _) in &mut clients {
+        // Waiting closes its standard input.
+        process.wait().expect("it ends");
+    }
+}
+
+#[test]
+fn grpc_page_shows_the_python_client_that_is_run() {
+    let read = |path| std::fs::read_to_string(workspace().join(path)).expect("a file");
+    assert!(read("docs/grpc.md").contains(&read("deploy/examples/python/client.py")));
+}

@@ -1,0 +1,259 @@
+//! Watches: what they tell, from where they go on, and when they say that they cannot.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::identity::Role;
+use proto::v1::update::What;
+use proto::v1::updates_client::UpdatesClient;
+use proto::{ApiError, v1};
+use proto_types::Code;
+use tests::client::assert_refused;
+use tests::fleet::{NODES, Settings};
+use tests::sealed::Content;
+use tests::wait::{PATIENCE, until, until_so};
+use tests::{Fleet, Party, RawCluster};
+use tonic::{Status, Streaming};
+use tonic_types::StatusExt;
+
+type Answers = Streaming<v1::WatchResponse>;
+
+async fn watch(party: &Party, address: &str, request: v1::WatchRequest) -> Result<Answers, Status> {
+    Ok(UpdatesClient::new(party.channel(address)).watch(request).await?.into_inner())
+}
+
+fn after(read: Option<v1::ReadInfo>) -> v1::WatchRequest {
+    v1::WatchRequest { after: read, ..Default::default() }
+}
+
+async fn next(answers: &mut Answers) -> Result<v1::WatchResponse, ApiError> {
+    let answer = tokio::time::timeout(PATIENCE, answers.message()).await.expect("no silence");
+    Ok(answer?.expect("a watch never ends well"))
+}
+
+fn word(update: &v1::Update) -> String {
+    let what = match update.what.as_ref().expect("something") {
+        What::Cluster(row) => {
+            let labels = BTreeMap::from_iter(&row.labels);
+            format!("epoch {} {labels:?}{}", row.epoch, if row.revoked { " revoked" } else { "" })
+        }
+        What::ClusterDeleted(_) => "deleted".to_owned(),
+        What::Point(point) => format!("point {}", point.sequence),
+        What::PointsRemoved(points) => format!("removed {:?}", points.sequences),
+        What::Finding(finding) => format!("finding {}", finding.kind),
+        What::FindingCleared(finding) => format!("cleared {}", finding.kind),
+        What::Hold(hold) => format!("hold {}", hold.sequence),
+    };
+    format!("{} {what}", update.cluster_name)
+}
+
+/// All up to the first answer without updates that has come to this index.
+async fn words(mut answers: Answers, index: u64) -> Vec<String> {
+    let mut words = Vec::new();
+    loop {
+        let answer = next(&mut answers).await.expect("an answer");
+        words.extend(answer.updates.iter().map(word));
+        if answer.updates.is_empty() && answer.read.expect("a place").log_index >= index {
+            return words;
+        }
+    }
+}
+
+#[tokio::test]
+async fn grpc_watch_tells_what_happened_after_a_list_on_every_coordinator() {
+    let mut fleet = Fleet::start_calm().await;
+    let (address, cli, viewer) =
+        (fleet.address(1), fleet.admin_cli(), fleet.operator(Role::Viewer));
+    let mut quay = RawCluster::register(&fleet, "quay").await;
+    let listed = fleet.status(1).await.read;
+    let live = watch(&viewer, &address, after(None)).await.expect("a watch");
+
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    harbour.backup(&address, &[Content::file("a", b"1")]).await;
+    cli.json(&["cluster", "label", "harbour", "env=prod"]).await;
+    harbour.backup(&address, &[Content::file("a", b"2")]).await;
+    quay.backup(&address, &[Content::file("a", b"1")]).await;
+    cli.json(&["backup", "hold", "harbour@2", "--until", "2d"]).await;
+    cli.json(&["cluster", "label", "harbour", "env=test"]).await;
+    cli.json(&["cluster", "revoke", "harbour"]).await;
+    let act = cli.json(&["cluster", "delete", "quay"]).await["act"].to_string();
+    cli.json(&["pending", "cancel", &act]).await;
+    let end = fleet.status(1).await.read.expect("a place").log_index;
+
+    let all = [
+        "harbour epoch 0 {}",
+        "harbour epoch 1 {}",
+        "harbour point 1",
+        r#"harbour epoch 1 {"env": "prod"}"#,
+        "harbour point 2",
+        "quay point 1",
+        "harbour hold 2",
+        r#"harbour epoch 1 {"env": "test"}"#,
+        r#"harbour epoch 1 {"env": "test"} revoked"#,
+        "quay finding act-waits",
+        "quay cleared act-waits",
+    ];
+    let prod = v1::LabelTerm { key: "env".into(), values: vec!["prod".into()], negated: false };
+    let asked = [
+        after(listed),
+        v1::WatchRequest { selector: vec![prod], ..after(listed) },
+        v1::WatchRequest { cluster: quay.id.to_string(), ..after(listed) },
+    ];
+    let told = NODES.into_iter().zip(asked).map(async |(node, request)| {
+        words(watch(&viewer, &fleet.address(node), request).await.expect("a watch"), end).await
+    });
+    let (told, live) = tokio::join!(futures::future::join_all(told), words(live, end));
+    let of_clusters = |words: &[String]| -> Vec<String> {
+        words.iter().filter(|word| !word.starts_with(' ')).cloned().collect()
+    };
+    assert_eq!(of_clusters(&live), all);
+    assert_eq!(of_clusters(&told[0]), all);
+    assert_eq!(told[1], [3, 4, 6, 7].map(|at| all[at]));
+    assert_eq!(told[2], [5, 9, 10].map(|at| all[at]));
+
+    let read = listed.expect("a place");
+    let nobody = v1::WatchRequest { cluster: "nobody".into(), ..after(listed) };
+    for (party, request, code, part) in [
+        (
+            &viewer,
+            after(Some(v1::ReadInfo { log_index: end + 9999, ..read })),
+            Code::UpdatesGone,
+            "ends",
+        ),
+        (&viewer, after(Some(v1::ReadInfo { log_id: 77, ..read })), Code::UpdatesGone, "restored"),
+        (&viewer, nobody, Code::ClusterNotFound, "nobody"),
+        (&quay.party, after(listed), Code::PermissionDenied, "watch"),
+    ] {
+        let refused = watch(party, &address, request).await.map_err(ApiError::from);
+        assert_refused(part, refused, code, &[part]);
+    }
+
+    // A coordinator that is stopped does not wait for its watches.
+    let mut open = watch(&viewer, &fleet.address(3), after(None)).await.expect("a watch");
+    assert!(fleet.node_mut(3).stop().await.success());
+    let ended = until("the watch ends", async || next(&mut open).await.err()).await;
+    assert_refused::<()>("a stop", Err(ended), Code::Unavailable, &["being stopped"]);
+    // One that is alone does not pass for a quiet fleet.
+    let mut open = watch(&viewer, &address, after(None)).await.expect("a watch");
+    fleet.node_mut(2).kill();
+    let ended = until("the watch ends", async || next(&mut open).await.err()).await;
+    assert!(ended.is_retryable(), "{ended}");
+}
+
+#[tokio::test]
+async fn grpc_watch_from_before_a_coordinators_snapshot_is_refused_with_the_oldest_index() {
+    let settings = Settings { snapshot_every_entries: 10, ..Settings::default() };
+    let mut fleet = Fleet::start_with(settings).await;
+    let (address, viewer) = (fleet.address(1), fleet.operator(Role::Viewer));
+    let listed = fleet.status(1).await.read.expect("a place");
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    let refused = until("node 2 begins at a later snapshot", async || {
+        for n in 0..8 {
+            harbour.backup(&address, &[Content::file("a", &[n])]).await;
+        }
+        assert!(fleet.node_mut(2).stop().await.success());
+        fleet.start_node(2).await;
+        let refused = watch(&viewer, &fleet.address(2), after(Some(listed))).await.err();
+        refused.filter(|status| status.code() == tonic::Code::OutOfRange)
+    })
+    .await;
+    let info = refused.get_details_error_info().expect("details");
+    assert_eq!(info.reason, "UPDATES_GONE");
+    let oldest: u64 = info.metadata["oldest_log_index"].parse().expect("a number");
+    assert!(oldest > listed.log_index);
+    let from_there = after(Some(v1::ReadInfo { log_index: oldest, ..listed }));
+    watch(&viewer, &fleet.address(2), from_there).await.expect("from there it goes on");
+}
+
+/// Follows the fleet through whichever coordinator answers, the one that `turn` names first.
+async fn follow(
+    viewer: &Party,
+    addresses: &[String],
+    turn: impl Fn() -> usize,
+    mut read: Option<v1::ReadInfo>,
+    mut told: impl FnMut(&v1::Update),
+    broken: &std::cell::Cell<usize>,
+) -> std::convert::Infallible {
+    loop {
+        let Ok(mut answers) = watch(viewer, &addresses[turn()], after(read)).await else {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            continue;
+        };
+        while let Ok(answer) = next(&mut answers).await {
+            answer.updates.iter().for_each(&mut told);
+            read = answer.read;
+        }
+        broken.set(broken.get() + 1);
+    }
+}
+
+#[tokio::test]
+async fn grpc_watch_misses_nothing_and_tells_nothing_twice_through_a_hundred_killed_leaders() {
+    use std::cell::{Cell, RefCell};
+
+    const KILLS: usize = 100;
+    let mut fleet = Fleet::prepare(Settings::default()).await;
+    for node in NODES {
+        let quick = "[raft]\nheartbeat_ms = 50\nelection_timeout_min_ms = 200\nelection_timeout_max_ms = 400";
+        fleet.node(node).edit_config("[raft]", quick);
+    }
+    fleet.start_all();
+    fleet.ready().await;
+    let (addresses, admin) = (fleet.addresses(), fleet.operator(Role::Admin));
+    let listed = fleet.status(1).await.read;
+    let (leader, broken, is_over) = (Cell::new(0), Cell::new(0), Cell::new(false));
+    let (registered, told) = (Cell::new(0), RefCell::new(Vec::new()));
+
+    // Writes are under way at each kill.
+    let client = admin.everywhere(addresses.clone());
+    let writing = async {
+        while !is_over.get() {
+            let request = v1::RegisterClusterRequest {
+                write_id: Some(client.next_write_id()),
+                name: format!("c{}", registered.get()),
+                signing_key: vec![1; 32].into(),
+                ..Default::default()
+            };
+            let done = client.call("registering", |channel| {
+                let request = request.clone();
+                async move {
+                    v1::fleet_client::FleetClient::new(channel).register_cluster(request).await
+                }
+            });
+            done.await.expect("it is registered");
+            registered.set(registered.get() + 1);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let killing = async {
+        for _ in 0..KILLS {
+            let node = fleet.leader().await;
+            leader.set(usize::try_from(node - 1).expect("small"));
+            let before = registered.get();
+            until_so("the watch has news", async || told.borrow().len() > before).await;
+            fleet.node_mut(node).kill();
+            fleet.node_mut(node).start();
+            fleet.serves(&admin, node).await;
+        }
+        is_over.set(true);
+    };
+    let note = |update: &v1::Update| {
+        if matches!(update.what, Some(What::Cluster(_))) {
+            told.borrow_mut().push((update.log_index, update.cluster_name.clone()));
+        }
+    };
+    let following = follow(&admin, &addresses, || leader.get(), listed, note, &broken);
+    let done = async {
+        tokio::join!(writing, killing);
+        until_so("all is told", async || told.borrow().len() >= registered.get()).await;
+    };
+    tokio::select! {
+        () = done => {}
+        never = following => match never {},
+    }
+    let told = told.into_inner();
+    let names: Vec<String> = told.iter().map(|(_, name)| name.clone()).collect();
+    assert_eq!(names, Vec::from_iter((0..registered.get()).map(|n| format!("c{n}"))));
+    assert!(told.is_sorted_by(|one, next| one.0 < next.0));
+    assert!(broken.get() >= KILLS / 5, "the watch broke only {} times", broken.get());
+}

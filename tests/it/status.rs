@@ -1,0 +1,74 @@
+//! `strongroom status` with real coordinators: its sentence, and what it says without a majority.
+
+use std::time::{Duration, Instant};
+
+use proto_types::Code;
+use tests::sealed::Content;
+use tests::{Cli, Fleet, RawCluster};
+
+/// Two seconds, and what a machine adds that runs other fleets; a client that waits takes fifteen.
+const SOON: Duration = Duration::from_secs(8);
+
+#[tokio::test]
+async fn status_says_one_sentence_first_and_soon_who_does_not_answer() {
+    let mut fleet = Fleet::start().await;
+    let cli = fleet.admin_cli();
+    let screen = async |more: &[&str]| {
+        let begun = Instant::now();
+        let done = Cli::finish(cli.command_for_people(&[&["status"], more].concat())).await;
+        (done, begun.elapsed())
+    };
+    let mut harbour = RawCluster::register(&fleet, "harbour").await;
+    let mut quay = RawCluster::register(&fleet, "quay").await;
+    harbour.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
+    let text = screen(&["--wait"]).await.0.success().stdout;
+    let begins = "1 of 2 clusters cannot come back to a moment of less than a day ago: quay\n\n\
+                  critical cluster quay: it has no point yet\n  help: `strongroom backup now`";
+    assert!(text.starts_with(begins), "{text}");
+    quay.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
+    let status = cli.json(&["status", "--wait"]).await;
+    assert_eq!(
+        status["summary"],
+        "all 2 clusters can come back to a moment of less than a day ago"
+    );
+    assert_eq!(status["clusters_behind"], serde_json::json!([]));
+
+    // The one that is asked first hangs, and a majority is left.
+    fleet.caught_up(3).await;
+    fleet.lead(3).await;
+    fleet.node_mut(1).pause();
+    let absent = format!("warning coordinator-1 at {} does not answer", fleet.address(1));
+    let text = tests::wait::until("the others answer", async || {
+        Some(screen(&[]).await.0).filter(|done| done.exit == 0).map(|done| done.stdout)
+    })
+    .await;
+    assert!(text.starts_with("all 2 clusters can") && text.contains(&absent), "{text}");
+
+    fleet.node_mut(2).kill();
+    let hangs =
+        format!("coordinator-1 at {}: takes connections and does not answer", fleet.address(1));
+    let refuses = format!("coordinator-2 at {}: connection refused", fleet.address(2));
+    // On a busy machine the last one may be slow, too.
+    let done = tests::wait::until("it is told soon", async || {
+        let (done, took) = screen(&[]).await;
+        (took < SOON && !done.stdout.is_empty()).then_some(done)
+    })
+    .await;
+    assert!(
+        done.exit == 3 && done.stderr.contains(&hangs) && done.stderr.contains(&refuses),
+        "{done:?}"
+    );
+    assert!(done.stdout.starts_with("1 of 3 coordinators answers, and 2 are needed"), "{done:?}");
+    assert!(done.stdout.contains("harbour@1"), "{done:?}");
+    let text = screen(&["--stale"]).await.0.success().stdout;
+    assert!(text.starts_with("1 of 3 coordinators answers"), "{text}");
+
+    fleet.node_mut(1).kill();
+    fleet.node_mut(3).kill();
+    let begun = Instant::now();
+    let done = cli.run(&["status"]).await;
+    assert!(begun.elapsed() < SOON && done.stdout.is_empty(), "{done:?}");
+    let addresses = fleet.addresses();
+    let parts = ["no coordinator answers", &addresses[0], &addresses[1], &addresses[2]];
+    done.assert_refused("all are down", Code::Unavailable, &parts);
+}
