@@ -1,9 +1,9 @@
 //! Watches: what they tell, from where they go on, and when they say that they cannot.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use proto::identity::Role;
+use proto::v1::fleet_client::FleetClient;
 use proto::v1::update::What;
 use proto::v1::updates_client::UpdatesClient;
 use proto::{ApiError, v1};
@@ -165,95 +165,89 @@ async fn grpc_watch_from_before_a_coordinators_snapshot_is_refused_with_the_olde
     watch(&viewer, &fleet.address(2), from_there).await.expect("from there it goes on");
 }
 
-/// Follows the fleet through whichever coordinator answers, the one that `turn` names first.
-async fn follow(
-    viewer: &Party,
-    addresses: &[String],
-    turn: impl Fn() -> usize,
-    mut read: Option<v1::ReadInfo>,
-    mut told: impl FnMut(&v1::Update),
-    broken: &std::cell::Cell<usize>,
-) -> std::convert::Infallible {
-    loop {
-        let Ok(mut answers) = watch(viewer, &addresses[turn()], after(read)).await else {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            continue;
-        };
-        while let Ok(answer) = next(&mut answers).await {
-            answer.updates.iter().for_each(&mut told);
-            read = answer.read;
+/// What a client has been told of new clusters, and how far it has come.
+struct Told {
+    read: Option<v1::ReadInfo>,
+    clusters: Vec<(u64, String)>,
+}
+
+impl Told {
+    async fn go_on(&self, party: &Party, address: &str) -> Answers {
+        until("the watch goes on", async || match watch(party, address, after(self.read)).await {
+            Ok(answers) => Some(answers),
+            Err(status) if ApiError::from(status.clone()).is_retryable() => None,
+            Err(status) => panic!("{status}"),
+        })
+        .await
+    }
+
+    /// Until it knows of so many, or the watch breaks.
+    async fn listen(&mut self, answers: &mut Answers, clusters: usize) {
+        while self.clusters.len() < clusters {
+            let Ok(answer) = next(answers).await else { return };
+            let new = answer.updates.iter().filter(|u| matches!(u.what, Some(What::Cluster(_))));
+            self.clusters.extend(new.map(|update| (update.log_index, update.cluster_name.clone())));
+            self.read = answer.read;
         }
-        broken.set(broken.get() + 1);
     }
 }
 
+/// Each time the watch is at the leader, and writes are under way.
 #[tokio::test]
 async fn grpc_watch_misses_nothing_and_tells_nothing_twice_through_a_hundred_killed_leaders() {
-    use std::cell::{Cell, RefCell};
-
     const KILLS: usize = 100;
+    const WRITES: usize = 3;
     let mut fleet = Fleet::prepare(Settings::default()).await;
     for node in NODES {
-        let quick = "[raft]\nheartbeat_ms = 50\nelection_timeout_min_ms = 200\nelection_timeout_max_ms = 400";
+        let quick = "[raft]\nheartbeat_ms = 75\nelection_timeout_min_ms = 200\nelection_timeout_max_ms = 400";
         fleet.node(node).edit_config("[raft]", quick);
     }
     fleet.start_all();
     fleet.ready().await;
-    let (addresses, admin) = (fleet.addresses(), fleet.operator(Role::Admin));
-    let listed = fleet.status(1).await.read;
-    let (leader, broken, is_over) = (Cell::new(0), Cell::new(0), Cell::new(false));
-    let (registered, told) = (Cell::new(0), RefCell::new(Vec::new()));
-
-    // Writes are under way at each kill.
-    let client = admin.everywhere(addresses.clone());
-    let writing = async {
-        while !is_over.get() {
-            let request = v1::RegisterClusterRequest {
-                write_id: Some(client.next_write_id()),
-                name: format!("c{}", registered.get()),
-                signing_key: vec![1; 32].into(),
-                ..Default::default()
-            };
+    let admin = fleet.operator(Role::Admin);
+    let client = admin.everywhere(fleet.addresses());
+    let register = async |n: usize| {
+        let request = v1::RegisterClusterRequest {
+            write_id: Some(client.next_write_id()),
+            name: format!("c{n}"),
+            signing_key: vec![1; 32].into(),
+            ..Default::default()
+        };
+        until("it is registered", async || {
             let done = client.call("registering", |channel| {
                 let request = request.clone();
-                async move {
-                    v1::fleet_client::FleetClient::new(channel).register_cluster(request).await
-                }
+                async move { FleetClient::new(channel).register_cluster(request).await }
             });
-            done.await.expect("it is registered");
-            registered.set(registered.get() + 1);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            done.await.ok()
+        })
+        .await
     };
-    let killing = async {
-        for _ in 0..KILLS {
-            let node = fleet.leader().await;
-            leader.set(usize::try_from(node - 1).expect("small"));
-            let before = registered.get();
-            until_so("the watch has news", async || told.borrow().len() > before).await;
-            fleet.node_mut(node).kill();
-            fleet.node_mut(node).start();
-            fleet.serves(&admin, node).await;
-        }
-        is_over.set(true);
-    };
-    let note = |update: &v1::Update| {
-        if matches!(update.what, Some(What::Cluster(_))) {
-            told.borrow_mut().push((update.log_index, update.cluster_name.clone()));
-        }
-    };
-    let following = follow(&admin, &addresses, || leader.get(), listed, note, &broken);
-    let done = async {
+    let mut told = Told { read: fleet.status(1).await.read, clusters: Vec::new() };
+    for first in (0..KILLS * WRITES).step_by(WRITES) {
+        let leader = fleet.leader().await;
+        let mut answers = told.go_on(&admin, &fleet.address(leader)).await;
+        let writing = async {
+            for n in first..first + WRITES {
+                register(n).await;
+            }
+        };
+        let killing = async {
+            told.listen(&mut answers, first + 1).await;
+            fleet.node_mut(leader).kill();
+            told.listen(&mut answers, usize::MAX).await;
+            fleet.node_mut(leader).start();
+            fleet.serves(&admin, leader).await;
+        };
         tokio::join!(writing, killing);
-        until_so("all is told", async || told.borrow().len() >= registered.get()).await;
-    };
-    tokio::select! {
-        () = done => {}
-        never = following => match never {},
     }
-    let told = told.into_inner();
-    let names: Vec<String> = told.iter().map(|(_, name)| name.clone()).collect();
-    assert_eq!(names, Vec::from_iter((0..registered.get()).map(|n| format!("c{n}"))));
-    assert!(told.is_sorted_by(|one, next| one.0 < next.0));
-    assert!(broken.get() >= KILLS / 5, "the watch broke only {} times", broken.get());
+    register(KILLS * WRITES).await;
+    until_so("the last one is told", async || {
+        let mut answers = told.go_on(&admin, &fleet.address(1)).await;
+        told.listen(&mut answers, KILLS * WRITES + 1).await;
+        told.clusters.len() > KILLS * WRITES
+    })
+    .await;
+    let names: Vec<&str> = told.clusters.iter().map(|(_, name)| &**name).collect();
+    assert_eq!(names, Vec::from_iter((0..=KILLS * WRITES).map(|n| format!("c{n}"))));
+    assert!(told.clusters.is_sorted_by(|one, next| one.0 < next.0));
 }
