@@ -13,8 +13,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The clusters. Their names are put on command lines, so none is believed that no cluster can have.
 pub(crate) async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, ApiError> {
-    let answer = client.call("listing the clusters", |channel| async move {
-        let request = v1::ListClustersRequest { stale: true };
+    let request = v1::ListClustersRequest { stale: true, ..Default::default() };
+    let answer = client.all_pages("listing the clusters", request, |channel, request| async move {
         v1::fleet_client::FleetClient::new(channel).list_clusters(request).await
     });
     let mut clusters = answer.await?.clusters;

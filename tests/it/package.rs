@@ -56,6 +56,7 @@ fn package_and_tarball_hold_the_program_its_units_and_its_user() {
     let files = [
         "INSTALL",
         "LICENSE",
+        "proto/strongroom/v1/updates.proto",
         "README.md",
         "docs/operations/upgrade.md",
         "deploy/kubernetes/agent.yaml",
