@@ -33,7 +33,7 @@ pub(crate) async fn follow(error: CliError, given: &[Given], context: &Context) 
         };
     }
     let is_of_file = files(given).any(|(_, kinds, path)| {
-        matches!(kinds[0], FileKind::Export | FileKind::Snapshot)
+        kinds.iter().any(|kind| matches!(kind, FileKind::Export | FileKind::Snapshot))
             && (client.is_none() || is_named(&error, path))
     });
     if is_of_file { error.found_in_file() } else { error }

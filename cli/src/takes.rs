@@ -50,7 +50,7 @@ pub(crate) fn of(verb: &str, option: &Arg) -> Option<Takes> {
         (_, "snapshot inspect" | "snapshot restore", "file") | (_, _, "from_snapshot") => {
             file(&[K::Snapshot])
         }
-        (_, "audit list" | "audit verify", "file" | "continues") => file(&[K::Audit]),
+        (_, "audit list" | "audit verify", "file" | "continues") => file(&[K::Audit, K::Snapshot]),
         ("agent" | "backup", _, "config") => file(&[K::AgentConfig]),
         (_, _, "config" | "settings") => file(&[K::CoordinatorConfig]),
         (_, _, "token_file") => file(&[K::Token]),

@@ -49,7 +49,9 @@ fn a_file_in_the_place_of_another_is_called_what_it_is() {
         ("cluster enroll --file", "a list of clusters", "INVALID_"),
         ("source discover --kubeconfig", "a kubeconfig", "INVALID_CONFIG"),
     ] {
-        for (file, is) in files.iter().filter(|(_, is)| *is != wanted) {
+        // The audit log is in snapshots, too.
+        let is_taken = |file: &str| words == "audit verify" && file == "fleet.snap";
+        for (file, is) in files.iter().filter(|(file, is)| *is != wanted && !is_taken(file)) {
             let ran = run_in(directory.path(), words.split(' ').chain([*file]));
             let (said, help) = ran.stderr.split_once('\n').unwrap();
             assert!(said.starts_with(&format!("error[{code}")), "{words} {file}: {said}");
@@ -82,6 +84,7 @@ fn what_may_be_the_right_file_is_damaged_and_no_coordinator_is_to_mend_it() {
         "backup verify --from zeros.srx",
         "backup verify --from cut.srx",
         "snapshot inspect fleet.snap",
+        "audit verify fleet.snap",
     ] {
         let said = run_in(directory.path(), words.split(' ')).stderr;
         assert!(said.starts_with("error[DAMAGED]") && !said.contains("scrub"), "{words}: {said}");
