@@ -29,6 +29,7 @@ mod names;
 mod offline_store;
 pub mod operator;
 pub mod operator_files;
+pub mod out_file;
 pub mod output;
 pub mod owner;
 pub mod private_file;

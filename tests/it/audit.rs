@@ -342,7 +342,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     let refused = viewer.run(&["audit", "export", &export]).await;
     refused.assert_refused("an existing file", Code::AlreadyExists, &["already exists"]);
     // That it was exported is in the next one, which goes on from this one.
-    viewer.json(&["audit", "export", &later]).await;
+    viewer.json(&["audit", "export", "--out", &later]).await;
     let seen = alone.json(&["audit", "verify", &later, "--continues", &export]).await;
     assert_eq!(seen["continues"], exported["head"], "{seen}");
     let acts = alone.json(&["audit", "list", "--file", &later, "--act", "export-audit"]).await;
@@ -377,7 +377,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     // A snapshot carries it whole; a flipped byte is found.
     let saved = at("fleet.snapshot");
     let operator = cli_at(fleet, 2, Role::Operator);
-    let shown = operator.json(&["snapshot", "save", &saved]).await;
+    let shown = operator.json(&["snapshot", "save", "--out", &saved]).await;
     assert_eq!(shown["audit_missing"], 0, "{shown}");
     let seen = alone.json(&["snapshot", "inspect", &saved]).await;
     assert_eq!(seen["audit_head"], shown["audit_head"]);

@@ -17,6 +17,7 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::operator;
+use crate::out_file::OutFile;
 use crate::output::count;
 use crate::views::{EntryView, PlaceView, entry_rows};
 use crate::when::Sense;
@@ -87,8 +88,9 @@ pub struct VerifyArgs {
 /// Arguments of `audit export`.
 #[derive(Debug, Args)]
 pub struct ExportArgs {
-    /// The file to write; it must not exist
-    pub file: PathBuf,
+    /// The file to write.
+    #[command(flatten)]
+    pub to: OutFile,
 }
 
 #[derive(Debug, Serialize)]
@@ -398,7 +400,7 @@ fn describe(view: &VerifiedView) -> String {
 }
 
 async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
-    let out = &arguments.file;
+    let out = &arguments.to.path();
     // Before it becomes an act.
     file::refuse_existing(out)?;
     let (_, client) = operator::connect(context)?;

@@ -31,6 +31,7 @@ use tokio::sync::mpsc;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::operator;
+use crate::out_file::OutFile;
 use crate::output::count;
 use crate::views::PlaceView;
 
@@ -61,8 +62,9 @@ pub enum Verb {
 /// Arguments of `snapshot save`.
 #[derive(Debug, Args)]
 pub struct SaveArgs {
-    /// The file to write; it must not exist
-    pub file: PathBuf,
+    /// The file to write.
+    #[command(flatten)]
+    pub to: OutFile,
     /// Put every bundle into it, as sealed as they are
     #[arg(long)]
     pub include_bundles: bool,
@@ -237,7 +239,7 @@ fn partial_of(out: &Path, context: &Context) -> PathBuf {
 }
 
 async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
-    let out = &arguments.file;
+    let out = &arguments.to.path();
     require_free(out)?;
     let (_, client) = operator::connect(context)?;
     let partial = partial_of(out, context);

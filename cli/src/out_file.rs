@@ -1,0 +1,22 @@
+//! The file that a verb writes: by its place, or after `--out` as other verbs have it.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+/// Exactly one of the two.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub struct OutFile {
+    /// The file to write; it must not exist
+    file: Option<PathBuf>,
+    /// The same as without the option
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+impl OutFile {
+    pub(crate) fn path(&self) -> PathBuf {
+        self.file.clone().or_else(|| self.out.clone()).unwrap_or_default()
+    }
+}
