@@ -1,6 +1,7 @@
 //! Watches: what they tell, from where they go on, and when they say that they cannot.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use proto::identity::Role;
 use proto::v1::fleet_client::FleetClient;
@@ -168,7 +169,8 @@ async fn grpc_watch_from_before_a_coordinators_snapshot_is_refused_with_the_olde
 /// What a client has been told of new clusters, and how far it has come.
 struct Told {
     read: Option<v1::ReadInfo>,
-    clusters: Vec<(u64, String)>,
+    /// The log index of each: they are called `c0`, `c1` and so on.
+    clusters: Vec<u64>,
 }
 
 impl Told {
@@ -183,10 +185,15 @@ impl Told {
 
     /// Until it knows of so many, or the watch breaks.
     async fn listen(&mut self, answers: &mut Answers, clusters: usize) {
+        let begun = Instant::now();
         while self.clusters.len() < clusters {
+            assert!(begun.elapsed() < PATIENCE, "c{} is not told", self.clusters.len());
             let Ok(answer) = next(answers).await else { return };
             let new = answer.updates.iter().filter(|u| matches!(u.what, Some(What::Cluster(_))));
-            self.clusters.extend(new.map(|update| (update.log_index, update.cluster_name.clone())));
+            for update in new {
+                assert_eq!(update.cluster_name, format!("c{}", self.clusters.len()));
+                self.clusters.push(update.log_index);
+            }
             self.read = answer.read;
         }
     }
@@ -247,7 +254,6 @@ async fn grpc_watch_misses_nothing_and_tells_nothing_twice_through_a_hundred_kil
         told.clusters.len() > KILLS * WRITES
     })
     .await;
-    let names: Vec<&str> = told.clusters.iter().map(|(_, name)| &**name).collect();
-    assert_eq!(names, Vec::from_iter((0..=KILLS * WRITES).map(|n| format!("c{n}"))));
-    assert!(told.clusters.is_sorted_by(|one, next| one.0 < next.0));
+    assert_eq!(told.clusters.len(), KILLS * WRITES + 1);
+    assert!(told.clusters.is_sorted_by(|one, next| one < next));
 }
