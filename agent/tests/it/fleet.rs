@@ -548,7 +548,8 @@ impl Backup for Node {
         let request = request.into_inner();
         let mut state = self.note("report_findings");
         let standing = state.findings.values().filter(|_| request.ask).cloned().collect();
-        let answer = v1::ReportFindingsResponse { answered: request.ask, standing };
+        let answer =
+            v1::ReportFindingsResponse { answered: request.ask, standing, holds_points: false };
         for finding in request.clear {
             state.findings.remove(&(finding.kind, finding.subject));
         }

@@ -520,8 +520,11 @@ impl BackupService {
             subject: key.subject.clone(),
             ..v1::Finding::default()
         });
-        let answer =
-            v1::ReportFindingsResponse { answered: message.ask, standing: standing.collect() };
+        let answer = v1::ReportFindingsResponse {
+            answered: message.ask,
+            standing: standing.collect(),
+            holds_points: false,
+        };
         let key = |finding: &v1::Finding| FindingKey {
             scope: Scope::Cluster(cluster),
             kind: finding.kind.clone(),

@@ -195,6 +195,7 @@ pub(super) fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>
         message: with_date(key, &row.message).unwrap_or_else(|| row.message.clone()),
         remedy: row.remedy.clone(),
         cluster_name,
+        held_points: Vec::new(),
     }
 }
 

@@ -49,7 +49,7 @@ impl Level {
     /// The first there was, and the lowest that this program still works with.
     pub const OLDEST: Self = Self(1);
     /// The highest that this program can do.
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(8);
 
     /// Wraps a number.
     #[must_use]
