@@ -10,8 +10,8 @@ use bytes::Bytes;
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
 use proto::v1::backup_client::BackupClient;
-use proto::v1::{AgentProcess, AttendRequest};
-use proto_types::{Code, SessionId};
+use proto::v1::{AgentProcess, AgentVersion, AttendRequest};
+use proto_types::{Code, Level, SessionId};
 
 use crate::backup::BackupError;
 use crate::waits::{Waits, pauses};
@@ -23,6 +23,14 @@ const REFUSED_MAX: Duration = Duration::from_secs(600);
 const FRESH_MS: u64 = 10_000;
 /// An agent that ends does not wait longer for a fleet that does not answer.
 const FAREWELL: Duration = Duration::from_secs(1);
+
+/// The release of this agent, as it is reported to the coordinators.
+pub(crate) fn version() -> AgentVersion {
+    AgentVersion {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        level: Level::NEWEST.get().into(),
+    }
+}
 
 /// This process, and what the fleet last said about it.
 #[derive(Clone)]
@@ -118,6 +126,7 @@ impl Attendance {
             process: Some(AgentProcess { acts: now.let_act_ms.is_some(), ..self.process.clone() }),
             waits_ms: now.held.as_ref().map_or(0, |(since, _)| now_ms.saturating_sub(*since)),
             leaves,
+            agent: Some(version()),
         });
         let asked = self.client.call("asking whether this agent may act", |channel| {
             let request = request.clone();

@@ -13,7 +13,7 @@ pub use audit::{ActorView, EntryView, PlaceView, SubjectView, entry_rows};
 pub use cluster::{ClusterView, cluster_rows, revoked_line};
 pub use fleet::{ChangeView, FindingView, NodeView, StatusView, finding_rows};
 pub use point::{BundleView, PointView, ProofView, point_rows, times_apart};
-pub use standing::Standing;
+pub use standing::{Standing, first_names};
 
 use proto_types::{ByteCount, LogTime};
 

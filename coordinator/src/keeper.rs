@@ -18,6 +18,7 @@ mod inventory;
 mod marker;
 mod own_snapshots;
 mod read;
+mod read_back;
 mod receive;
 mod repair;
 mod room;

@@ -18,6 +18,7 @@ mod feed;
 mod first_admin;
 mod generation;
 pub mod handles;
+mod heartbeats;
 mod keeper;
 mod key_care;
 mod leader;
@@ -43,7 +44,7 @@ mod succession;
 pub mod telemetry;
 mod wiped;
 
-pub use coordinator_core::finding_kinds;
+pub use coordinator_core::{PROTECTION_LEVEL, finding_kinds};
 pub use opening::{Machine, Witness};
 pub use scheduled::{Schedule, Shelf};
 pub use server::{RunError, run, run_on};

@@ -241,8 +241,13 @@ mod tests {
         for number in 0..2 * KINDS_MAX {
             let key = FindingKey { scope, kind: format!("made-up-{number}"), subject: "".into() };
             let (message, remedy) = ("m".to_owned(), "r".to_owned());
-            let raise =
-                RaiseFinding { key: key.clone(), severity: Severity::Info, message, remedy };
+            let raise = RaiseFinding {
+                key: key.clone(),
+                severity: Severity::Info,
+                message,
+                remedy,
+                held: Vec::new(),
+            };
             run_at(&mut state, now, Command::RaiseFinding(raise));
             let is_it = |which: &Standing| which.kind == key.kind || which.kind == OTHER;
             let told = overview.findings(&state).into_iter().find(|(which, _)| is_it(which));

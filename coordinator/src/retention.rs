@@ -1,27 +1,40 @@
-//! The leader's part in retention: it brings in the policies that the fleet was founded with, and proposes
-//! to remove what has no reason to stay. Whether it goes is decided by `apply` (B2).
+//! Enforces retention on the leader: installs the initial policies, reads backups back, and proposes
+//! to prune the others. `apply` makes the final decision (invariant B2).
 
+mod read_budget;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinator_core::{Command, Outcome, RETENTION_LEVEL, SetPolicies, State};
-use futures::{StreamExt, TryStreamExt, stream};
+use coordinator_core::{
+    Cluster, Command, Outcome, PROTECTION_LEVEL, RETENTION_LEVEL, RaiseFinding, Run, SetPolicies,
+    State,
+};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use proto::ApiError;
-use proto::env::Env;
-use proto_types::{ClusterId, Code};
+use proto_types::{BundleId, ClusterId, Code, LogTime, Sequence};
 
 use crate::config::Config;
 use crate::policy_file::PolicyFile;
 use crate::raft::RaftNode;
-use crate::service::core_request;
+use crate::service::{Shared, core_request};
 use crate::telemetry;
+use read_budget::ReadBudget;
 
-/// Between two looks at all points, at least.
+/// The shortest time between two scans of all backups.
 const ROUND: Duration = Duration::from_secs(2);
-/// A look takes a twentieth of the time at most.
-const REST_PER_LOOK: u32 = 19;
-/// Removals on their way at one time: commits queue behind them.
+/// Scans take at most a twentieth of the time.
+const REST_PER_SCAN: u32 = 19;
+/// Clusters that are worked on at once: commits queue behind their removals.
 const AT_ONCE: usize = 4;
+/// The time that an older agent gets to report a loss itself, before the leader does.
+const AGENT_REPORTS_WITHIN_MS: u64 = 5_000;
+/// The delay after failed read-backs doubles this often, up to about a minute.
+const BACKOFF_STEPS_MAX: u32 = 7;
+/// How often the newest backup is read back while it stays the newest.
+const RECHECK_MS: u64 = 3_600_000;
 
 /// Whether the fleet has yet to be told of the policies that this coordinator's config names.
 pub(crate) fn is_first_owed(config: &Config, state: &State) -> bool {
@@ -42,51 +55,221 @@ pub(crate) async fn bring_first(config: &Config, raft: &RaftNode) -> Result<(), 
     raft.propose_here(core_request(None, command)).await.map(drop)
 }
 
-/// Removes points, as often as this node leads, until it is dropped.
-pub(crate) async fn prune(env: &Env, config: &Config, raft: &RaftNode) {
-    let grace_ms = config.retention.grace_seconds.saturating_mul(1000);
-    let mut rest = ROUND;
+/// What the leader remembers about one cluster.
+#[derive(Debug, Clone, Copy)]
+struct Progress {
+    budget: ReadBudget,
+    /// The newest backup at the last read-back, if that one was intact.
+    checked: Option<Sequence>,
+    /// The monotonic time of the last read-back, or of the first scan.
+    checked_ms: u64,
+    /// How many read-backs in a row have not succeeded.
+    failures: u32,
+}
+
+/// The next thing to do for one cluster.
+enum Task {
+    Report(RaiseFinding),
+    Prune,
+    /// Reads the newest backup back, so that `status` learns of damage long before the next scrub.
+    CheckNewest,
+}
+
+/// The times that decide which task is due.
+#[derive(Clone, Copy)]
+struct Times {
+    log: LogTime,
+    monotonic_ms: u64,
+    grace_ms: u64,
+}
+
+fn next_task(state: &State, cluster: &Cluster, progress: Progress, now: Times) -> Option<Task> {
+    if let Some((finding, first_loss)) = state.mass_deletion(cluster) {
+        let is_late = now.log.millis_since(first_loss.committed) >= AGENT_REPORTS_WITHIN_MS;
+        return is_late.then_some(Task::Report(finding));
+    }
+    let since_check_ms = now.monotonic_ms.saturating_sub(progress.checked_ms);
+    if progress.failures > 0 && since_check_ms < 500 << progress.failures.min(BACKOFF_STEPS_MAX) {
+        return None;
+    }
+    if progress.budget.allows_pruning(now.monotonic_ms)
+        && state.removal_due(cluster, now.log, now.grace_ms).is_some()
+    {
+        return Some(Task::Prune);
+    }
+    let newest = state.newest_point(&cluster.id)?.sequence;
+    let interval_ms = if progress.checked == Some(newest) { RECHECK_MS } else { now.grace_ms };
+    let is_due = since_check_ms >= interval_ms;
+    (is_due && progress.budget.allows_checking(now.monotonic_ms)).then_some(Task::CheckNewest)
+}
+
+/// Runs the due tasks of all clusters whenever this coordinator leads, until it is dropped. A cluster
+/// that takes long to read back does not hold up the others.
+pub(crate) async fn enforce(shared: &Shared) {
+    let mut progress: BTreeMap<ClusterId, Progress> = BTreeMap::new();
+    let mut queue: Vec<(ClusterId, Task)> = Vec::new();
+    let mut busy = BTreeSet::new();
+    let mut running = FuturesUnordered::new();
+    let mut next_scan = tokio::time::Instant::now() + ROUND;
     loop {
-        tokio::time::sleep(rest).await;
-        rest = ROUND;
-        let state = raft.local().state;
-        let may_go = state.policies().is_some() && !state.time_is_frozen() && !raft.keeps_bundles();
-        if !may_go || !raft.status().is_leader {
-            continue;
+        while running.len() < AT_ONCE
+            && let Some((cluster, task)) = queue.pop()
+        {
+            if let Some(progress) = progress.get(&cluster).copied() {
+                busy.insert(cluster);
+                running.push(ClusterWork { shared, cluster, progress }.run(task));
+            }
         }
-        let (now, began_ms) = (raft.log_time_now().await, env.clock.elapsed_millis());
-        let due = env.blocking("look-at-points", move || {
-            let due = state.clusters().filter_map(|c| state.removal_due(c, now, grace_ms));
-            due.map(|removal| removal.cluster).collect::<Vec<_>>()
-        });
-        let due = due.await.unwrap_or_default();
-        let took = Duration::from_millis(env.clock.elapsed_millis().saturating_sub(began_ms));
-        rest = ROUND.max(took * REST_PER_LOOK);
-        let removals = stream::iter(due).map(|cluster| remove(env, raft, cluster, grace_ms));
-        if let Err(error) = removals.buffer_unordered(AT_ONCE).try_collect::<()>().await {
-            tracing::debug!(%error, "not all points that go are removed; the next round follows");
+        tokio::select! {
+            biased;
+            Some(work) = running.next() => {
+                busy.remove(&work.cluster);
+                progress.insert(work.cluster, work.progress);
+            }
+            () = tokio::time::sleep_until(next_scan), if queue.is_empty() => {
+                let began = tokio::time::Instant::now();
+                queue = scan(shared, &mut progress).await;
+                queue.retain(|(cluster, _)| !busy.contains(cluster));
+                next_scan = tokio::time::Instant::now() + ROUND.max(began.elapsed() * REST_PER_SCAN);
+            }
         }
     }
 }
 
-/// All that goes of one cluster, in as many entries as it takes.
-async fn remove(
-    env: &Env,
-    raft: &RaftNode,
+/// Below [`PROTECTION_LEVEL`] some coordinator cannot enforce verification, so nothing is pruned.
+fn is_active(raft: &RaftNode, state: &State) -> bool {
+    raft.status().is_leader && state.level() >= PROTECTION_LEVEL && !state.time_is_frozen()
+}
+
+/// Finds the next task of every cluster.
+async fn scan(
+    shared: &Shared,
+    progress: &mut BTreeMap<ClusterId, Progress>,
+) -> Vec<(ClusterId, Task)> {
+    let state = shared.raft.local().state;
+    if !is_active(&shared.raft, &state) {
+        return Vec::new();
+    }
+    let now = times(shared).await;
+    let new = Progress {
+        budget: ReadBudget::default(),
+        checked: None,
+        checked_ms: now.monotonic_ms,
+        failures: 0,
+    };
+    let known = |id| progress.get(&id).copied().unwrap_or(new);
+    *progress = state.clusters().map(|cluster| (cluster.id, known(cluster.id))).collect();
+    let progress = progress.clone();
+    let tasks = shared.env.blocking("scan-backups", move || {
+        let task =
+            |(id, progress)| Some((id, next_task(&state, state.cluster(&id)?, progress, now)?));
+        progress.into_iter().filter_map(task).collect()
+    });
+    tasks.await.unwrap_or_default()
+}
+
+async fn times(shared: &Shared) -> Times {
+    Times {
+        log: shared.raft.log_time_now().await,
+        monotonic_ms: shared.env.clock.elapsed_millis(),
+        grace_ms: shared.config.retention.grace_seconds.saturating_mul(1000),
+    }
+}
+
+/// Runs one task of one cluster.
+struct ClusterWork<'a> {
+    shared: &'a Shared,
     cluster: ClusterId,
-    grace_ms: u64,
-) -> Result<(), ApiError> {
-    let now = raft.log_time_now().await;
-    loop {
-        let state = raft.local().state;
-        let due = move || state.removal_due(state.cluster(&cluster)?, now, grace_ms);
-        let Ok(Some(removal)) = env.blocking("look-at-points", due).await else { return Ok(()) };
-        match raft.propose_here(core_request(None, Command::RemovePoints(removal))).await? {
-            (Outcome::PointsRemoved { removed }, index) if removed > 0 => {
-                telemetry::points_removed(cluster, removed);
-                raft.applied(index).await?;
+    progress: Progress,
+}
+
+impl ClusterWork<'_> {
+    async fn run(mut self, task: Task) -> Self {
+        let result = match task {
+            Task::Report(finding) => {
+                self.shared.raft.propose_here(core_request(None, finding.into())).await.map(drop)
             }
-            _ => return Ok(()),
+            Task::Prune => self.prune().await,
+            Task::CheckNewest => self.check_newest().await,
+        };
+        if let Err(error) = result {
+            tracing::debug!(cluster = %self.cluster, %error, "retention task failed; retrying later");
         }
+        self
+    }
+
+    async fn check_newest(&mut self) -> Result<(), ApiError> {
+        let state = self.shared.raft.local().state;
+        let Some(newest) = state.newest_point(&self.cluster) else { return Ok(()) };
+        let run = Run { first: newest.sequence, last: newest.sequence };
+        self.read_back(&state, &[run], &mut BTreeSet::new()).await.map(drop)
+    }
+
+    /// Prunes all that is due, in as many log entries as it takes.
+    async fn prune(&mut self) -> Result<(), ApiError> {
+        let (raft, cluster) = (&self.shared.raft, self.cluster);
+        let now = times(self.shared).await;
+        let mut intact = BTreeSet::new();
+        while !raft.keeps_bundles() {
+            let state = raft.local().state;
+            let copy = state.clone();
+            let due = move || copy.removal_due(copy.cluster(&cluster)?, now.log, now.grace_ms);
+            let Ok(Some(removal)) = self.shared.env.blocking("scan-backups", due).await else {
+                break;
+            };
+            if !self.read_back(&state, &removal.verified, &mut intact).await? {
+                break;
+            }
+            match raft.propose_here(core_request(None, Command::RemovePoints(removal))).await? {
+                (Outcome::PointsRemoved { removed }, index) if removed > 0 => {
+                    telemetry::points_removed(cluster, removed);
+                    raft.applied(index).await?;
+                }
+                _ => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether every bundle of these backups has an intact copy. Skips and extends `intact`.
+    async fn read_back(
+        &mut self,
+        state: &State,
+        backups: &[Run],
+        intact: &mut BTreeSet<BundleId>,
+    ) -> Result<bool, ApiError> {
+        let (clock, cluster) = (&self.shared.env.clock, self.cluster);
+        (self.progress.checked, self.progress.checked_ms) = (None, clock.elapsed_millis());
+        self.progress.failures = self.progress.failures.saturating_add(1);
+        let (copy, backups) = (state.clone(), backups.to_vec());
+        let bundles = move || copy.bundles_to_verify(&cluster, &backups);
+        let Ok(bundles) = self.shared.env.blocking("scan-backups", bundles).await else {
+            return Ok(false);
+        };
+        for bundle in bundles {
+            let Some(row) = state.bundle(&bundle).filter(|_| !intact.contains(&bundle)) else {
+                continue;
+            };
+            if !self.shared.raft.status().is_leader {
+                return Ok(false);
+            }
+            let is_intact = self.shared.keeper.read_back(bundle).await?;
+            self.progress.budget.spend(
+                clock.elapsed_millis(),
+                row.facts.bytes,
+                row.object.is_some(),
+            );
+            if !is_intact {
+                tracing::warn!(%cluster, %bundle, "no intact copy of a kept backup's bundle was found; pruning waits");
+                return Ok(false);
+            }
+            intact.insert(bundle);
+            let pause_us =
+                row.facts.bytes * 1_000_000 / self.shared.config.scrub.bytes_per_second.max(1);
+            tokio::time::sleep(Duration::from_micros(pause_us)).await;
+        }
+        self.progress.checked = state.newest_point(&cluster).map(|point| point.sequence);
+        self.progress.failures = 0;
+        Ok(true)
     }
 }

@@ -171,6 +171,7 @@ async fn serve(
     let shared = Shared::new(Parts {
         uploads: Admission::new(config.limits),
         attendance: Attendance::default(),
+        heartbeats: crate::heartbeats::Heartbeats::new(env.clock.elapsed_millis()),
         config: config.clone(),
         authority: authority.clone(),
         env: env.clone(),
@@ -235,7 +236,8 @@ async fn serve(
         () = keep_home(&keeper, config.is_trial) => Ok("moving bundles ended"),
         () = bucket_access::follow(&env, followed) => Ok("following credentials ended"),
         () = keep_erased(&keeper) => Ok("erasing keys ended"),
-        () = crate::retention::prune(&env, &config, &raft) => Ok("retention ended"),
+        () = crate::retention::enforce(&shared) => Ok("retention ended"),
+        () = crate::heartbeats::exchange(&shared) => Ok("exchanging heartbeats ended"),
         () = crate::overview::tell(&shared, &tls) => Ok("telling metrics ended"),
         () = scheduled::run(&shared) => Ok("scheduled snapshots ended"),
         () = audit::keep(&env, &raft, &peers, &book) => Ok("keeping the audit log ended"),

@@ -55,6 +55,7 @@ use crate::authority::Authority;
 use crate::config::Config;
 use crate::feed::Feed;
 use crate::generation;
+use crate::heartbeats::Heartbeats;
 use crate::keeper::Keeper;
 use crate::peers::Peers;
 use crate::raft::{Published, RaftNode};
@@ -97,6 +98,7 @@ pub(crate) struct Parts {
     pub(crate) snapshots: SnapshotStore,
     pub(crate) uploads: Admission,
     pub(crate) attendance: Attendance,
+    pub(crate) heartbeats: Heartbeats,
     pub(crate) snapshots_out: Arc<Semaphore>,
     pub(crate) book: Book,
     pub(crate) refusals: Refusals,

@@ -142,7 +142,13 @@ mod tests {
     fn raise(scope: Scope, kind: &str, subject: String) -> Command {
         let key = FindingKey { scope, kind: kind.to_owned(), subject };
         let (message, remedy) = ("m".to_owned(), "r".to_owned());
-        Command::RaiseFinding(RaiseFinding { key, severity: Severity::Warning, message, remedy })
+        Command::RaiseFinding(RaiseFinding {
+            key,
+            severity: Severity::Warning,
+            message,
+            remedy,
+            held: Vec::new(),
+        })
     }
 
     #[test]

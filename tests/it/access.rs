@@ -131,7 +131,7 @@ async fn other_clusters(
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = u64::try_from(now.expect("after 1970").as_millis()).expect("not yet");
     for (who, days, words) in
-        [(harbour, 7, None), (harbour, 9, Some("eight days")), (other, 7, Some("its own cluster"))]
+        [(harbour, 7, None), (harbour, 9, None), (other, 7, Some("its own cluster"))]
     {
         let request = v1::HoldPointRequest {
             write_id: Some(who.party.write_id()),
@@ -183,6 +183,7 @@ async fn roles(fleet: &Fleet) {
     let request = v1::OpenAgentSessionRequest {
         write_id: Some(admin.write_id()),
         instance_id: Bytes::from_static(&[1; 16]),
+        agent: None,
     };
     let refused = admin.backup(&address).open_agent_session(request).await.answer();
     assert_refused("an admin as agent", refused, Code::PermissionDenied, &["an agent's"]);

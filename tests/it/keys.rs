@@ -182,6 +182,7 @@ async fn invariant_e1_a_commit_that_is_overtaken_while_it_runs_hears_of_the_newe
         let newer = v1::OpenAgentSessionRequest {
             write_id: Some(cluster.party.write_id()),
             instance_id: vec![round; 16].into(),
+            agent: None,
         };
         let mut other = cluster.party.backup(&fleet.address(3));
         let (late, newer) = tokio::join!(late, other.open_agent_session(newer));

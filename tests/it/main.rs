@@ -84,6 +84,7 @@ mod restart;
 mod retention;
 mod retention_policy;
 mod retention_restic;
+mod retention_safety;
 mod schedule;
 mod shells;
 mod signals;

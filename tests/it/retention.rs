@@ -30,7 +30,7 @@ pub(crate) fn without_grace(fleet: &Fleet, node: u64) {
 }
 
 /// A fleet that is founded with [`LAST_TWO`].
-async fn founded(more: &str) -> Fleet {
+pub(crate) async fn founded(more: &str) -> Fleet {
     let settings =
         Settings { snapshot_every_entries: 20, snapshot_keep_entries: 2, ..Settings::default() };
     let mut fleet = Fleet::prepare(settings).await;
@@ -97,7 +97,7 @@ pub(crate) async fn assert_restores(fleet: &Fleet, agent: &Agent, number: u64, e
     assert_same(expected, &Tree::read(to.path()));
 }
 
-async fn agent_of(fleet: &Fleet) -> Agent {
+pub(crate) async fn agent_of(fleet: &Fleet) -> Agent {
     let source = fleet.scratch("source");
     std::fs::write(source.join("lasting"), "from the first point on\n").expect("written");
     Agent::enrol(fleet, "harbour", &source, &[]).await

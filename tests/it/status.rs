@@ -22,15 +22,12 @@ async fn status_says_one_sentence_first_and_soon_who_does_not_answer() {
     let mut quay = RawCluster::register(&fleet, "quay").await;
     harbour.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
     let text = screen(&["--wait"]).await.0.success().stdout;
-    let begins = "1 of 2 clusters cannot come back to a moment of less than a day ago: quay\n\n\
-                  critical cluster quay: it has no point yet\n  help: `strongroom backup now`";
+    let begins = "1 of 2 clusters has no complete backup from the last 24 hours: quay\n\n\
+                  critical cluster quay: it has no backup yet\n  help: run `strongroom backup now`";
     assert!(text.starts_with(begins), "{text}");
     quay.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
     let status = cli.json(&["status", "--wait"]).await;
-    assert_eq!(
-        status["summary"],
-        "all 2 clusters can come back to a moment of less than a day ago"
-    );
+    assert_eq!(status["summary"], "all 2 clusters have a complete backup from the last 24 hours");
     assert_eq!(status["clusters_behind"], serde_json::json!([]));
 
     // The one that is asked first hangs, and a majority is left.

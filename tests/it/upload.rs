@@ -212,6 +212,7 @@ async fn makes_no_sense(fleet: &Fleet, cluster: &RawCluster) {
     let short = v1::OpenAgentSessionRequest {
         write_id: Some(cluster.party.write_id()),
         instance_id: Bytes::from_static(b"short"),
+        agent: None,
     };
     let refused = backup.open_agent_session(short).await.answer();
     assert_refused("a short id", refused, Code::InvalidArgument, &["instance_id", "16 bytes"]);

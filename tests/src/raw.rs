@@ -136,6 +136,7 @@ impl RawCluster {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(self.party.write_id()),
             instance_id: Bytes::copy_from_slice(&self.instance),
+            agent: None,
         };
         let session = self.party.backup(address).open_agent_session(request).await.answer()?;
         self.epoch = session.epoch;

@@ -378,6 +378,7 @@ impl Engine {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(self.client.next_write_id()),
             instance_id: Bytes::copy_from_slice(self.home.instance().as_bytes()),
+            agent: Some(crate::attendance::version()),
         };
         let opening = self.client.call("opening the agent's session", |channel| {
             let request = request.clone();

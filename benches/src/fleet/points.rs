@@ -34,6 +34,7 @@ impl Stating {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(client.next_write_id()),
             instance_id: home.instance().as_bytes().to_vec().into(),
+            agent: None,
         };
         let session = client
             .call("opening the session", |channel| {

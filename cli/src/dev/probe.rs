@@ -50,6 +50,7 @@ impl Story<'_> {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(client.next_write_id()),
             instance_id: Bytes::copy_from_slice(SessionId::random(random).as_bytes()),
+            agent: None,
         };
         let session = client
             .call("opening a session", |channel| {

@@ -1,6 +1,7 @@
 //! `strongroom policy`: what is kept of which clusters.
 
 pub(crate) mod file;
+pub(crate) mod protection;
 mod show;
 
 use std::path::PathBuf;
@@ -16,8 +17,8 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::Result;
-use crate::operator;
 use crate::views::policy::{ChangeView, SetView, VerdictsView};
+use crate::{listing, operator};
 
 /// Verbs about policies.
 #[derive(Debug, Subcommand)]
@@ -184,6 +185,10 @@ async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
     let policies = SetView::from(checked(&client, &file).await?.policies.unwrap_or_default());
     let diff = judge(&client, Some(Change::File(file.clone())), &Detail::default(), false).await?;
+    if !read.policies.list.is_empty() {
+        let level = listing::brief(&client, false).await?.level;
+        protection::warn(level, listing::clusters(&client, false).await?.iter(), context);
+    }
     let write_id = Some(client.next_write_id());
     let request = v1::ApplyPoliciesRequest { write_id, file: Some(file) };
     let change = client

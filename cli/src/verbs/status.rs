@@ -7,17 +7,21 @@ use std::time::Duration;
 use clap::Args;
 use proto::fleet_client::FleetClient;
 use proto::v1;
-use proto_types::Code;
+use proto_types::{Code, LogTime};
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::verbs::policy::protection;
 use crate::views::{Standing, StatusView};
-use crate::{listing, operator};
+use crate::{listing, operator, when};
 use roll_call::Verdict;
 
 /// What is left of two seconds for the lists of a coordinator that is alone.
 const LISTS_IN: Duration = Duration::from_millis(300);
+
+/// A larger difference between this machine and the coordinators is reported.
+const CLOCK_SKEW_MAX_MS: u64 = 5 * 60_000;
 
 /// Arguments of `status`.
 #[derive(Debug, Args)]
@@ -59,12 +63,34 @@ pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> 
 }
 
 fn show(status: &v1::GetStatusResponse, arguments: &StatusArgs, context: &Context) -> Result<()> {
-    let (zone, now) = (context.now.time_zone(), context.log_now());
+    let (zone, now) = (context.now.time_zone(), reference_time(status, context));
+    if status.has_policies {
+        let clusters = status.clusters.iter().filter_map(|row| row.cluster.as_ref());
+        protection::warn(status.level, clusters, context);
+    }
     let status = StatusView::from(status);
     let view = View { standing: Standing::of(&status, zone, now), status };
     context.screen.show(&view, |View { standing, status }| {
         standing.describe(arguments.all) + "\n" + &status.describe(zone, now, arguments.all)
     })
+}
+
+/// The time that ages are measured from: the coordinators' clock, which also dates the backups.
+fn reference_time(status: &v1::GetStatusResponse, context: &Context) -> LogTime {
+    let (local, fleet) = (context.log_now(), LogTime::from_millis(status.clock_ms));
+    if status.clock_ms == 0 {
+        return local;
+    }
+    let (earlier, later) = (local.min(fleet), local.max(fleet));
+    if later.millis_since(earlier) > CLOCK_SKEW_MAX_MS {
+        context.screen.note(&format!(
+            "warning: this machine's clock is {} {} the coordinators' clocks; ages are measured by theirs. \
+             Correct the clock that is wrong",
+            when::age(earlier, later),
+            if local > fleet { "ahead of" } else { "behind" }
+        ));
+    }
+    fleet
 }
 
 /// The fleet's answer; or, as the outer error, who does not answer where that makes waiting useless.

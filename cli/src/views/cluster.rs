@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use agent::shown::plain;
 use proto::v1;
-use proto_types::KeyFingerprint;
+use proto_types::{KeyFingerprint, LogTime};
 use serde::Serialize;
 
 use super::{id, time};
 use crate::output::Rows;
+use crate::when;
 
 /// A workload cluster.
 #[derive(Debug, Clone, Serialize)]
@@ -35,6 +36,32 @@ pub struct ClusterView {
     pub registered: String,
     /// Whether what its agents have is void: no point comes until one enrols again.
     pub revoked: bool,
+    /// The state of its agent; `None` if the coordinators are too old to report it.
+    pub agent: Option<AgentView>,
+}
+
+/// The state of a cluster's agent.
+#[derive(Debug, Clone, Serialize)]
+pub struct AgentView {
+    /// `None` if the agent has never run, or is too old to report its version.
+    pub version: Option<String>,
+    /// The time of its last heartbeat or backup, RFC 3339.
+    pub last_seen: Option<String>,
+    /// Milliseconds since then.
+    pub silent_ms: u64,
+    /// Whether it shut down, or has sent no heartbeat for a minute.
+    pub stopped: bool,
+}
+
+impl From<&v1::AgentStatus> for AgentView {
+    fn from(agent: &v1::AgentStatus) -> Self {
+        Self {
+            version: agent.version.as_ref().map(|version| version.version.clone()),
+            last_seen: Some(agent.last_seen_ms).filter(|ms| *ms != 0).map(time),
+            silent_ms: agent.silent_ms,
+            stopped: agent.stopped,
+        }
+    }
 }
 
 impl From<&v1::Cluster> for ClusterView {
@@ -51,6 +78,7 @@ impl From<&v1::Cluster> for ClusterView {
             head_manifest: id(&cluster.head_manifest),
             registered: time(cluster.registered_ms),
             revoked: cluster.revoked,
+            agent: cluster.agent.as_ref().map(AgentView::from),
         }
     }
 }
@@ -70,16 +98,47 @@ pub fn revoked_line(names: &[&str]) -> Option<String> {
 
 impl ClusterView {
     /// In a table.
-    pub(super) const fn state(&self) -> &'static str {
-        if self.revoked { "revoked" } else { "-" }
+    pub(super) fn state(&self) -> &'static str {
+        match (self.revoked, self.agent_has_stopped()) {
+            (true, _) => "revoked",
+            (false, true) => "stopped",
+            (false, false) => "-",
+        }
+    }
+
+    pub(super) fn agent_has_stopped(&self) -> bool {
+        self.agent.as_ref().is_some_and(|agent| agent.stopped)
+    }
+
+    /// How long ago the agent was last seen, for a table.
+    pub(super) fn last_seen(&self) -> String {
+        match self.agent.as_ref().filter(|agent| agent.last_seen.is_some()) {
+            Some(agent) => when::age(LogTime::ZERO, LogTime::from_millis(agent.silent_ms)),
+            None => "-".to_owned(),
+        }
+    }
+
+    /// The agent's version, for a table.
+    pub(super) fn agent_version(&self) -> String {
+        let version = self.agent.as_ref().and_then(|agent| agent.version.clone());
+        version.unwrap_or_else(|| if self.epoch == 0 { "-" } else { "unknown" }.to_owned())
     }
 }
 
 /// Clusters as a table.
 #[must_use]
 pub fn cluster_rows(clusters: &[ClusterView]) -> String {
-    let mut rows =
-        Rows::new(&["NAME", "NEWEST POINT", "STATE", "EPOCH", "LABELS", "SIGNING KEY", "ID"]);
+    let mut rows = Rows::new(&[
+        "NAME",
+        "NEWEST POINT",
+        "STATE",
+        "SEEN",
+        "AGENT",
+        "EPOCH",
+        "LABELS",
+        "SIGNING KEY",
+        "ID",
+    ]);
     for cluster in clusters {
         let labels: Vec<String> = cluster.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
         rows.push([
@@ -89,6 +148,8 @@ pub fn cluster_rows(clusters: &[ClusterView]) -> String {
                 sequence => format!("{}@{sequence}", cluster.name),
             },
             cluster.state().to_owned(),
+            cluster.last_seen(),
+            cluster.agent_version(),
             cluster.epoch.to_string(),
             if labels.is_empty() { "-".to_owned() } else { labels.join(",") },
             cluster.signing_key_fingerprint.chars().take(16).collect(),

@@ -36,6 +36,8 @@ pub struct FindingView {
     pub message: String,
     /// What to do.
     pub remedy: String,
+    /// The numbers of the cluster's backups that are held while the finding is open.
+    pub held_points: Vec<u64>,
 }
 
 impl From<&v1::Finding> for FindingView {
@@ -54,6 +56,7 @@ impl From<&v1::Finding> for FindingView {
             since_ms: finding.since_ms,
             message: finding.message.clone(),
             remedy: finding.remedy.clone(),
+            held_points: finding.held_points.clone(),
         }
     }
 }
@@ -346,7 +349,7 @@ fn cluster_status(status: &v1::ClusterStatus) -> ClusterStatusView {
 impl StatusView {
     /// The fleet, its coordinators and its clusters for people; with `all` however many those are.
     ///
-    /// `now` is this machine's clock: the log's own time stands still while nothing is committed,
+    /// `now` is wall-clock time: the log's own time stands still while nothing is committed,
     /// and ages by it would make old backups look fresh.
     #[must_use]
     pub fn describe(&self, zone: &TimeZone, now: LogTime, all: bool) -> String {
@@ -483,6 +486,8 @@ impl StatusView {
             "AGE",
             "PROOF",
             "STATE",
+            "SEEN",
+            "AGENT",
             "POINTS",
             "STORED",
         ]);
@@ -506,7 +511,7 @@ impl StatusView {
                         point.point.clone(),
                         when::local(committed, zone),
                         when::age(committed, now),
-                        point.proof().to_owned(),
+                        point.condition().to_owned(),
                     ]
                 }
                 None => ["none", "-", "-", "-"].map(str::to_owned),
@@ -519,6 +524,8 @@ impl StatusView {
                 age,
                 proof,
                 status.cluster.state().to_owned(),
+                status.cluster.last_seen(),
+                status.cluster.agent_version(),
                 status.points.to_string(),
                 size(status.stored_bytes),
             ]);

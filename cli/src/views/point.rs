@@ -248,6 +248,14 @@ impl PointView {
         }
     }
 
+    /// Like [`Self::proof`], but a complete backup without any content is `empty`.
+    pub fn condition(&self) -> &'static str {
+        match self.proof() {
+            "proved" if self.items == 0 || self.logical_bytes == 0 => "empty",
+            proof => proof,
+        }
+    }
+
     /// Whether nobody could look for what it has in the bucket.
     const fn is_unseen(&self) -> bool {
         self.bucket_bundles > 0 && self.bucket_seen.is_none()

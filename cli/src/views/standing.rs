@@ -1,4 +1,6 @@
-//! What `status` says first: one sentence on whether all can come back, then what needs somebody, worst first.
+//! The top of `status`: one sentence on whether every cluster has a good backup, then the problems, worst first.
+
+use std::collections::BTreeSet;
 
 use agent::shown::plain;
 use coordinator::finding_kinds::COORDINATOR_SILENT;
@@ -7,7 +9,7 @@ use proto_types::LogTime;
 use serde::Serialize;
 
 use super::fleet::ClusterStatusView;
-use super::{FindingView, NodeView, StatusView};
+use super::{ClusterView, FindingView, NodeView, StatusView};
 use crate::output::count;
 use crate::when;
 
@@ -18,7 +20,7 @@ const NAMED_MAX: usize = 3;
 /// Needs that leave room on a screen for the sentence.
 const SHOWN_MAX: usize = 10;
 
-const CAN: &str = "come back to a moment of less than a day ago";
+const GOOD_BACKUP: &str = "complete backup from the last 24 hours";
 
 /// Something that a person has to do, or at least to know.
 #[derive(Debug, Clone, Serialize)]
@@ -41,6 +43,8 @@ pub struct Standing {
     pub summary: String,
     /// Clusters that are not revoked and have no proved point of less than a day ago, worst first.
     pub clusters_behind: Vec<String>,
+    /// Other clusters whose newest backup is empty, damaged, or follows a loss that is still open.
+    pub clusters_with_loss: Vec<String>,
     /// Worst first.
     pub needs: Vec<Need>,
 }
@@ -48,37 +52,62 @@ pub struct Standing {
 impl ClusterStatusView {
     /// When the newest point was committed that is known to be good; `None`: it has none.
     pub(super) fn good_ms(&self) -> Option<u64> {
-        let good = self.newest_proved.as_ref().filter(|point| point.proof() == "proved");
+        let good = self.newest_proved.as_ref().filter(|point| point.condition() == "proved");
         good.map(|point| point.committed_ms)
     }
 }
 
 fn of_cluster(status: &ClusterStatusView, now: LogTime) -> Need {
     const NOW: &str = "`strongroom backup now` on its agent's host";
+    let is_unseen = status.newest_proved.as_ref().is_some_and(|point| point.proof() == "unseen");
     let good = match (&status.newest_proved, status.good_ms()) {
         (Some(point), Some(ms)) => {
             let age = when::age(LogTime::from_millis(ms), now);
-            format!("its newest proved point, {}, is {age} old", point.point)
+            format!("its last good backup, {}, is {age} old", point.point)
         }
-        (Some(point), None) => format!("nobody could look whether the bucket has {}", point.point),
-        (None, _) => "it has no proved point".to_owned(),
+        (Some(point), None) if is_unseen => {
+            format!("the coordinators could not check that the bucket has {}", point.point)
+        }
+        _ => "it has no good backup".to_owned(),
     };
-    let (what, help) = match &status.newest {
-        None => ("it has no point yet".to_owned(), format!("{NOW} makes one, or says why not")),
-        Some(_) if status.newest_proved.is_some() && status.good_ms().is_none() => {
-            (good, "`strongroom fleet bundles status` says where its bundles are".to_owned())
+    let (what, help) = match status.newest.as_ref().map(|point| (&point.point, point.condition())) {
+        None => ("it has no backup yet".to_owned(), format!("run {NOW}")),
+        Some(_) if is_unseen => {
+            (good, "`strongroom fleet bundles status` shows where its bundles are".to_owned())
         }
-        Some(newest) if newest.proof() != "proved" => (
-            format!("{good}; {} is {}", newest.point, newest.proof()),
-            format!("`strongroom backup show {}` says why; then {NOW}", newest.point),
+        Some((newest, "empty")) => (
+            format!("{good}; {newest} is empty"),
+            format!("check that its sources are mounted and have content, then run {NOW}"),
         ),
-        Some(_) => (good, format!("{NOW}; a schedule in its agent.toml has that done every day")),
+        Some((newest, "absent")) => {
+            (format!("{good}; {newest} is damaged"), format!("run {NOW} for a new full backup"))
+        }
+        Some((_, "proved")) => (good, format!("run {NOW}, and set a schedule in its agent.toml")),
+        Some((newest, proof)) => (
+            format!("{good}; {newest} is {proof}"),
+            format!("`strongroom backup show {newest}` shows why; then run {NOW}"),
+        ),
     };
     Need {
         severity: if status.good_ms().is_some() { "warning" } else { "critical" },
         what: format!("cluster {}: {what}", status.cluster.name),
         help,
         place: (1, status.good_ms().unwrap_or(0)),
+    }
+}
+
+fn of_stopped_agent(cluster: &ClusterView) -> Need {
+    Need {
+        severity: "warning",
+        what: format!(
+            "cluster {}: its agent has stopped, and was last seen {} ago",
+            cluster.name,
+            cluster.last_seen()
+        ),
+        help: "start the agent, or check its log and its connection to the coordinators; if the cluster \
+               is gone, run `strongroom cluster revoke NAME`"
+            .to_owned(),
+        place: (1, u64::MAX),
     }
 }
 
@@ -110,20 +139,36 @@ fn of_finding(finding: &FindingView, zone: &TimeZone) -> Need {
     }
 }
 
-fn sentence(all: usize, behind: &[String], revoked: usize) -> String {
-    let sentence = match (all, behind) {
+/// The first few names, and how many more there are.
+pub fn first_names(names: &[String]) -> String {
+    let named = names[..names.len().min(NAMED_MAX)].join(", ");
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}
+
+/// `suspect` clusters have a recent good backup, but their newest one is empty, damaged or has lost data.
+fn sentence(all: usize, behind: &[String], suspect: &[String], revoked: usize) -> String {
+    let mut sentence = match (all, behind) {
         (0, _) if revoked == 0 => return "no cluster is enrolled".to_owned(),
-        (0, _) => return "every cluster is revoked: none gets new points".to_owned(),
-        (1, []) => format!("the one cluster can {CAN}"),
-        (1, [one]) => format!("the one cluster, {one}, cannot {CAN}"),
-        (_, []) => format!("all {all} clusters can {CAN}"),
-        _ => {
-            let named = behind[..behind.len().min(NAMED_MAX)].join(", ");
-            let more = behind.len().saturating_sub(NAMED_MAX);
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            format!("{} of {all} clusters cannot {CAN}: {named}{more}", behind.len())
-        }
+        (0, _) => return "every cluster is revoked: none is backed up".to_owned(),
+        (1, []) => format!("the only cluster has a {GOOD_BACKUP}"),
+        (1, [one]) => format!("the only cluster, {one}, has no {GOOD_BACKUP}"),
+        (_, []) => format!("all {all} clusters have a {GOOD_BACKUP}"),
+        (_, [one]) => format!("1 of {all} clusters has no {GOOD_BACKUP}: {one}"),
+        _ => format!(
+            "{} of {all} clusters have no {GOOD_BACKUP}: {}",
+            behind.len(),
+            first_names(behind)
+        ),
     };
+    if !suspect.is_empty() {
+        sentence = format!(
+            "data is missing from the newest backup of {}; counting earlier backups, {sentence}",
+            first_names(suspect)
+        );
+    }
     match revoked {
         0 => sentence,
         _ => format!("{sentence} (not counted: {})", count(revoked as u64, "revoked cluster")),
@@ -131,7 +176,7 @@ fn sentence(all: usize, behind: &[String], revoked: usize) -> String {
 }
 
 impl Standing {
-    /// `now` is this machine's clock, as for [`StatusView::describe`].
+    /// `now` is wall-clock time, as for [`StatusView::describe`].
     #[must_use]
     pub fn of(status: &StatusView, zone: &TimeZone, now: LogTime) -> Self {
         let now = now.max(LogTime::from_millis(status.log_time_ms));
@@ -139,6 +184,22 @@ impl Standing {
         let counted: Vec<_> = status.clusters.iter().filter(|c| !c.cluster.revoked).collect();
         let mut behind = counted.clone();
         behind.retain(|cluster| !cluster.good_ms().is_some_and(is_fresh));
+        let losses = status.findings.iter().filter(|finding| !finding.held_points.is_empty());
+        let losses: BTreeSet<&String> = losses.filter_map(|f| f.cluster.as_ref()).collect();
+        let has_bad_newest = |cluster: &ClusterStatusView| {
+            cluster
+                .newest
+                .as_ref()
+                .is_some_and(|point| matches!(point.condition(), "empty" | "absent"))
+        };
+        let mut suspect = counted.clone();
+        suspect.retain(|cluster| {
+            cluster.good_ms().is_some_and(is_fresh)
+                && (has_bad_newest(cluster) || losses.contains(&cluster.cluster.name))
+        });
+        suspect.sort_by_key(|cluster| &cluster.cluster.name);
+        let clusters_with_loss: Vec<String> =
+            suspect.iter().map(|c| c.cluster.name.clone()).collect();
         behind.sort_by_key(|cluster| (cluster.good_ms(), &cluster.cluster.name));
         let clusters_behind: Vec<String> = behind.iter().map(|c| c.cluster.name.clone()).collect();
 
@@ -154,12 +215,20 @@ impl Standing {
         let absent = absent.filter(|node| !(has_majority && is_found(node)));
         let mut needs: Vec<Need> = absent.map(|node| of_node(node, has_majority)).collect();
         needs.extend(behind.iter().map(|cluster| of_cluster(cluster, now)));
+        needs.extend(suspect.iter().filter(|c| has_bad_newest(c)).map(|c| of_cluster(c, now)));
+        let stopped = counted.iter().map(|c| &c.cluster).filter(|c| c.agent_has_stopped());
+        needs.extend(stopped.map(of_stopped_agent));
         needs.extend(status.findings.iter().map(|finding| of_finding(finding, zone)));
         needs.sort_by_key(|need| {
             (need.severity != "critical", need.severity != "warning", need.place)
         });
 
-        let said = sentence(counted.len(), &clusters_behind, status.clusters.len() - counted.len());
+        let said = sentence(
+            counted.len(),
+            &clusters_behind,
+            &clusters_with_loss,
+            status.clusters.len() - counted.len(),
+        );
         let summary = if !has_majority {
             format!(
                 "{there} of {voters} coordinators {}, and {} are needed: nothing is backed up, or \
@@ -174,7 +243,7 @@ impl Standing {
         } else {
             said
         };
-        Self { summary, clusters_behind, needs }
+        Self { summary, clusters_behind, clusters_with_loss, needs }
     }
 
     /// The sentence and the needs for people; with `all` however many they are.
@@ -209,6 +278,8 @@ mod tests {
             cluster_name: name.to_owned(),
             sequence,
             committed_ms: NOW - age_ms,
+            items: 1,
+            logical_bytes: 1,
             proofs: vec![v1::SourceProof { state: state.into(), ..Default::default() }],
             ..Default::default()
         }
@@ -239,7 +310,7 @@ mod tests {
         assert_eq!(of(Vec::new()).summary, "no cluster is enrolled");
         assert_eq!(
             of(fresh(40).collect()).describe(false),
-            "all 40 clusters can come back to a moment of less than a day ago\n\nno findings\n"
+            "all 40 clusters have a complete backup from the last 24 hours\n\nno findings\n"
         );
 
         let mut unproved = cluster("unproved", Some(3 * DAY_MS));
@@ -253,7 +324,7 @@ mod tests {
         let standing = of(fresh(2).chain(others).collect());
         assert_eq!(
             standing.summary,
-            "4 of 6 clusters cannot come back to a moment of less than a day ago: new, unseen, unproved \
+            "4 of 6 clusters have no complete backup from the last 24 hours: new, unseen, unproved \
              and 1 more (not counted: 1 revoked cluster)"
         );
         let needs: Vec<_> =
@@ -261,13 +332,16 @@ mod tests {
         assert_eq!(
             needs,
             [
-                ("critical", "cluster new: it has no point yet"),
-                ("critical", "cluster unseen: nobody could look whether the bucket has unseen@1"),
+                ("critical", "cluster new: it has no backup yet"),
+                (
+                    "critical",
+                    "cluster unseen: the coordinators could not check that the bucket has unseen@1"
+                ),
                 (
                     "warning",
-                    "cluster unproved: its newest proved point, unproved@1, is 3d old; unproved@2 is unproved"
+                    "cluster unproved: its last good backup, unproved@1, is 3d old; unproved@2 is unproved"
                 ),
-                ("warning", "cluster old: its newest proved point, old@1, is 24h old"),
+                ("warning", "cluster old: its last good backup, old@1, is 24h old"),
             ]
         );
     }

@@ -8,9 +8,9 @@ use crate::outcome::{Applied, Event, Outcome};
 use crate::refusal::Refusal;
 use crate::state::State;
 use crate::{
-    audit, authority, bucket, clusters, commit, delayed, enrolment, findings, fleet, holders,
-    holds, joining, keys, leases, levels, members, moves, recover, restore, retention, sessions,
-    snapshots, time, uploads,
+    agents, audit, authority, bucket, clusters, commit, delayed, enrolment, findings, fleet,
+    holders, holds, joining, keys, leases, levels, members, moves, recover, restore, retention,
+    sessions, snapshots, time, uploads,
 };
 
 /// What a handler knows besides state and command.
@@ -67,7 +67,9 @@ fn execute(
         Command::ExpireSessions(command) => sessions::expire(state, context, command),
         Command::RecordHolders(command) => holders::record(state, context, command),
         Command::RaiseFinding(command) => findings::raise(state, context, command),
-        Command::ClearFinding(command) => findings::clear(state, context, command),
+        Command::ClearFinding(command) => {
+            Ok(findings::clear(state, context, request.sender.as_ref(), command))
+        }
         Command::AddNode(command) => members::add(state, context, command),
         Command::BeginChange(command) => members::begin(state, context, command),
         Command::SealChange(command) => members::seal(state, *command),
@@ -122,5 +124,6 @@ fn execute(
             retention::set_labels(state, context, request.sender.as_ref(), command)
         }
         Command::RemovePoints(command) => retention::remove(state, context, command),
+        Command::RecordAgent(command) => agents::record(state, command),
     }
 }

@@ -51,6 +51,8 @@ pub(crate) fn register(
         head: Head::default(),
         lineage: 0,
         sequence_floor: proto_types::Sequence::new(0),
+        baseline: proto_types::Sequence::new(0),
+        agent: None,
     };
     state.clusters.insert(command.cluster, Arc::new(cluster));
     context.events.push(Event::ClusterRegistered { cluster: command.cluster });

@@ -10,6 +10,7 @@ use proto_types::{
     SessionId, Severity, SigningPublicKey,
 };
 
+use crate::agents::RecordAgent;
 use crate::audit::{Sender, Subject};
 use crate::delayed::{DecideAct, PerformAct, RequestAct, SetActDelay};
 use crate::dropped::{BundlePrefix, Dropped};
@@ -18,7 +19,7 @@ use crate::enrolment::{
 };
 use crate::holds::HoldPoint;
 use crate::keys::KeysCommand;
-use crate::retention::{RETENTION_LEVEL, RemovePoints, SetLabels, SetPolicies};
+use crate::retention::{PROTECTION_LEVEL, RETENTION_LEVEL, RemovePoints, SetLabels, SetPolicies};
 use crate::rows::{
     BundleHome, FindingKey, Instance, Jump, Proof, ProofState, ReadPurpose, RecoveryPublicKey,
     SnapshotRow,
@@ -160,6 +161,8 @@ pub enum Command {
     SetLabels(Box<SetLabels>),
     /// Removes points that have no reason to stay. Proposed by the leader.
     RemovePoints(RemovePoints),
+    /// Records the version of a cluster's agent.
+    RecordAgent(RecordAgent),
 }
 
 impl Command {
@@ -218,6 +221,7 @@ impl Command {
             Self::SetPolicies(_) => "set_policies",
             Self::SetLabels(_) => "set_labels",
             Self::RemovePoints(_) => "remove_points",
+            Self::RecordAgent(_) => "record_agent",
         }
     }
 
@@ -236,6 +240,9 @@ impl Command {
             Self::CommitPoint(commit) if commit.carries() => Level::new(2),
             Self::Keys(command) if command.is_of_level_3() => Level::new(3),
             Self::HoldPoint(_) => Level::new(3),
+            Self::RaiseFinding(command) if !command.held.is_empty() => PROTECTION_LEVEL,
+            Self::RemovePoints(command) if !command.verified.is_empty() => PROTECTION_LEVEL,
+            Self::RecordAgent(_) => PROTECTION_LEVEL,
             Self::SetPolicies(_) | Self::SetLabels(_) | Self::RemovePoints(_) => RETENTION_LEVEL,
             Self::InitFleet(_)
             | Self::RegisterCluster(_)
@@ -507,6 +514,8 @@ pub struct RaiseFinding {
     pub message: String,
     /// What to do about it.
     pub remedy: String,
+    /// Backups of the cluster to hold while the finding is open, in addition to those it holds already.
+    pub held: Vec<Sequence>,
 }
 
 /// See [`Command::ClearFinding`].

@@ -341,7 +341,7 @@ impl State {
             return Vec::new();
         }
         let is_held = |row: &DelayedRow| match &row.what {
-            DelayedAct::DeleteCluster { cluster } => self.held_until(cluster, now).is_some(),
+            DelayedAct::DeleteCluster { cluster } => self.has_holds(cluster, now),
             _ => false,
         };
         let due =

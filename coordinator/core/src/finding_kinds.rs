@@ -82,6 +82,12 @@ proto_types::finding_kinds! {
     AUDIT_INCOMPLETE = "audit-incomplete", Critical, ByItself,
         "start the other coordinators; if none has them, they may be in a saved snapshot or an export, which `strongroom \
          audit verify FILE` checks. The finding ends by itself";
+    /// A cluster's newest backup is empty, or has fewer than half of the items of a recent one. The
+    /// coordinators check this for agents that are too old to detect mass deletion. The last good backup
+    /// is held until you clear the finding.
+    CLUSTER_MASS_DELETION = "cluster-mass-deletion", Warning, ByPerson,
+        "if the deletion was not intended, restore the held backup with `strongroom restore --point`; then run `strongroom \
+         finding clear` to release it";
     /// A coordinator has not answered for five minutes, or as long as the config says. The fleet goes on
     /// while a majority answers.
     COORDINATOR_SILENT = "coordinator-silent", Warning, ByItself,

@@ -2,15 +2,19 @@
 
 use std::sync::Arc;
 
+use proto_types::Sequence;
+
 use crate::apply::Context;
+use crate::audit::{Actor, Sender};
 use crate::command::{ClearFinding, RaiseFinding};
 use crate::leases::within;
 use crate::limits::{
     FINDING_KIND_BYTES_MAX, FINDING_SUBJECT_BYTES_MAX, FINDING_TEXT_BYTES_MAX,
-    FINDINGS_PER_SCOPE_MAX,
+    FINDINGS_PER_SCOPE_MAX, HELD_PER_FINDING_MAX,
 };
 use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Limit, Refusal};
+use crate::retention::{self, PROTECTION_LEVEL};
 use crate::rows::{Finding, FindingKey, Scope};
 use crate::state::State;
 use crate::{clusters, fleet};
@@ -43,9 +47,26 @@ pub(crate) fn raise(
         last_seen: context.now,
         message: command.message.clone(),
         remedy: command.remedy.clone(),
+        held: held_after(state, command),
     };
     state.findings.insert(command.key.clone(), Arc::new(finding));
     Ok(Outcome::FindingRaised { new })
+}
+
+/// Raising a finding again never releases a backup: a reinstalled agent does not know the earlier ones.
+fn held_after(state: &State, command: &RaiseFinding) -> Vec<Sequence> {
+    let key = &command.key;
+    if state.level < PROTECTION_LEVEL || !matches!(key.scope, Scope::Cluster(_)) {
+        return Vec::new();
+    }
+    let mut held = state.findings.get(key).map_or(Vec::new(), |open| state.held_by(key, open));
+    held.extend(&command.held);
+    held.extend(retention::named_in_message(key, &command.message));
+    held.retain(|sequence| sequence.get() > 0);
+    held.sort_unstable();
+    held.dedup();
+    held.truncate(HELD_PER_FINDING_MAX);
+    held
 }
 
 /// Notes what a rule of `apply` has to tell by itself. Programs of all versions write the same words.
@@ -56,6 +77,7 @@ pub(crate) fn note(state: &mut State, context: &mut Context<'_>, command: RaiseF
         last_seen: context.now,
         message: command.message,
         remedy: command.remedy,
+        held: Vec::new(),
     };
     context.events.push(Event::FindingRaised { key: command.key.clone() });
     state.findings.insert(command.key, Arc::new(finding));
@@ -73,9 +95,18 @@ pub(crate) fn end(state: &mut State, context: &mut Context<'_>, key: &FindingKey
 pub(crate) fn clear(
     state: &mut State,
     context: &mut Context<'_>,
-    command: &ClearFinding,
-) -> Result<Outcome, Refusal> {
-    Ok(Outcome::FindingCleared { existed: end(state, context, &command.key) })
+    sender: Option<&Sender>,
+    ClearFinding { key }: &ClearFinding,
+) -> Outcome {
+    let holds = state.findings.get(key).is_some_and(|open| !state.held_by(key, open).is_empty());
+    if let (true, Scope::Cluster(cluster)) = (holds, &key.scope) {
+        if sender.is_some_and(|sender| matches!(sender.actor, Actor::Operator { .. })) {
+            retention::accept(state, cluster);
+        } else if retention::is_cleared_by_users_only(key) {
+            return Outcome::FindingCleared { existed: false };
+        }
+    }
+    Outcome::FindingCleared { existed: end(state, context, key) }
 }
 
 fn check_key(key: &FindingKey) -> Result<(), Refusal> {

@@ -91,10 +91,7 @@ pub(crate) fn require_none(
     cluster: &ClusterId,
     now: LogTime,
 ) -> Result<(), Refusal> {
-    match state.held_until(cluster, now) {
-        Some(_) => Err(Refusal::HoldStands),
-        None => Ok(()),
-    }
+    if state.has_holds(cluster, now) { Err(Refusal::HoldStands) } else { Ok(()) }
 }
 
 /// A cluster is gone, and with it the holds that were over.
@@ -112,6 +109,11 @@ impl State {
         self.holds
             .range((*cluster, first)..=(*cluster, last))
             .map(|((_, sequence), hold)| (*sequence, hold))
+    }
+
+    /// Whether a timed hold or an open finding holds any backup of the cluster.
+    pub(crate) fn has_holds(&self, cluster: &ClusterId, now: LogTime) -> bool {
+        self.held_until(cluster, now).is_some() || self.finding_holds(cluster).next().is_some()
     }
 
     /// When the last hold of a cluster that stands now ends; none stands: `None`.

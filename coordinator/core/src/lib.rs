@@ -6,6 +6,7 @@
 //! session) and the [`LogContext`] give an [`Outcome`] and [`Event`]s for the shell to act on. The
 //! way out are the queries on [`State`]. [`codec`] holds the versioned bytes of both.
 
+mod agents;
 mod apply;
 mod audit;
 mod authority;
@@ -48,6 +49,7 @@ mod updates;
 mod uploads;
 mod voters;
 
+pub use agents::{AgentVersion, RecordAgent};
 pub use apply::apply;
 pub use audit::{
     Act, Actor, AuditEntry, AuditHead, AuditLog, ChainError, OperatorRole, Segment, Sender,
@@ -82,8 +84,8 @@ pub use refusal::{
     Field, HeaderField, HeaderProblem, KeysProblem, Limit, Refusal, RestoreProblem, Role,
 };
 pub use retention::{
-    Candidate, InForce, Keep, Labels, Plan, Policies, Policy, RETENTION_LEVEL, Reason,
-    RemovePoints, Rule, Run, Selector, SetLabels, SetPolicies, Term, Verdicts, Zone, stay,
+    Candidate, InForce, Keep, Labels, PROTECTION_LEVEL, Plan, Policies, Policy, RETENTION_LEVEL,
+    Reason, RemovePoints, Rule, Run, Selector, SetLabels, SetPolicies, Term, Verdicts, Zone, stay,
 };
 pub use rows::{
     Authority, BundleFacts, BundleHome, BundleRow, Change, Cluster, Finding, FindingKey, Fleet,

@@ -144,3 +144,9 @@ pub const REMOVED_RUNS_MAX: usize = 128;
 pub const REMOVED_POINTS_MAX: usize = 4096;
 /// Acts that were withdrawn and still keep points.
 pub const WITHDRAWN_MAX: usize = 64;
+/// Runs of verified backups in one removal.
+pub const VERIFIED_RUNS_MAX: usize = 512;
+/// Backups that one finding holds.
+pub const HELD_PER_FINDING_MAX: usize = 64;
+/// Bytes of an agent's version number.
+pub const AGENT_VERSION_BYTES_MAX: usize = 64;

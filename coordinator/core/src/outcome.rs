@@ -297,6 +297,8 @@ pub enum Outcome {
         /// Milliseconds.
         delay_ms: u64,
     },
+    /// The agent's version is recorded.
+    AgentRecorded,
     /// The point is held.
     PointHeld {
         /// Until then at least.

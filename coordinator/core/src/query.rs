@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use proto_types::{BundleId, ClusterId, LeaseId, LogTime, NodeId, SessionId};
+use proto_types::{BundleId, ClusterId, LeaseId, LogTime, NodeId, Sequence, SessionId};
 
 use crate::limits::{EXPIRED_MAX, SESSION_IDLE_MS};
 use crate::rows::{BundleRow, Cluster, Finding, FindingKey, PointRow, Scope, UploadLease};
@@ -152,11 +152,13 @@ impl State {
         self.points(cluster).next_back()
     }
 
-    /// The newest point of a cluster with every source proved and every bundle held by somebody: the
-    /// last good one.
+    /// The last good backup of a cluster: complete, not known to be damaged, and neither empty nor taken
+    /// since one of its sources became empty.
     #[must_use]
     pub fn newest_proved_point(&self, cluster: &ClusterId) -> Option<&PointRow> {
-        self.points(cluster).rev().find(|point| point.is_proved() && self.absent_of(point) == 0)
+        let last = self.last_before_emptied(cluster).unwrap_or(Sequence::new(u64::MAX));
+        let mut points = self.points(cluster).rev().skip_while(|point| point.sequence > last);
+        points.find(|point| point.is_proved() && !point.is_empty() && self.absent_of(point) == 0)
     }
 
     /// The newest point of a cluster that was committed at or before `time`.

@@ -457,7 +457,8 @@ pub enum Refusal {
     },
     /// Nobody deletes what is held.
     #[error(
-        "points of this cluster are held: wait for the end, `strongroom backup holds` shows it"
+        "backups of this cluster are held: `strongroom backup holds` shows when each hold expires, or which \
+         finding to clear"
     )]
     HoldStands,
 }
@@ -648,6 +649,8 @@ words! {
         ActDelay = 52, "wait of such acts", "use what it is to 92 days, or ask for a shorter one, of a day at least where the fleet asked for that", InvalidArgument;
         /// When a hold ends.
         HoldUntil = 110, "end of the hold", "use a moment in the next ten years", InvalidArgument;
+        /// The version number of an agent.
+        AgentVersion = 123, "agent version", "use 1 to 64 printable ASCII characters", InvalidArgument;
         /// Policies of a fleet.
         Policies = 120, "set of policies", "`strongroom policy check` says what is wrong with it", InvalidArgument;
         /// An act that is asked for by a command of its own.

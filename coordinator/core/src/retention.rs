@@ -5,10 +5,12 @@ mod admins;
 mod calendar;
 mod changes;
 mod keep;
+mod loss;
 mod policy;
 mod removal;
 mod rules;
 mod verdicts;
+mod verification;
 mod words;
 
 use std::sync::Arc;
@@ -23,6 +25,7 @@ pub use calendar::Zone;
 pub use changes::{Labels, SetLabels, SetPolicies};
 pub(crate) use changes::{put_labels, put_policies, set_labels, set_policies, withdraw};
 pub use keep::{Keep, Rule};
+pub(crate) use loss::{accept, is_cleared_by_users_only, named_in_message};
 pub use policy::{Plan, Policies, Policy, Selector, Term};
 pub(crate) use removal::remove;
 pub use removal::{RemovePoints, Run};
@@ -31,6 +34,9 @@ pub use verdicts::Verdicts;
 
 /// From this level on points stand alone in an encoded state, and so can go.
 pub const RETENTION_LEVEL: Level = Level::new(7);
+
+/// From this level on, pruning requires verified backups, and open findings hold backups.
+pub const PROTECTION_LEVEL: Level = Level::new(8);
 
 /// What the state holds for retention.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

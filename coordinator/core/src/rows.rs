@@ -11,6 +11,7 @@ use proto_types::{
     LogTime, NodeId, Sequence, Severity, SigningPublicKey,
 };
 
+use crate::agents::AgentVersion;
 use crate::outcome::Outcome;
 
 /// The public halves of a fleet's recovery key.
@@ -138,6 +139,11 @@ pub struct Cluster {
     /// The next point's number is larger than this and the head's: numbers up to here may have been
     /// given out before a restore.
     pub sequence_floor: Sequence,
+    /// The newest backup when a user last cleared a finding that held backups, or 0. Item counts are
+    /// not compared with those of earlier backups.
+    pub baseline: Sequence,
+    /// The version of its agent; `None` if the agent is too old to report one, or has never run.
+    pub agent: Option<AgentVersion>,
 }
 
 impl Cluster {
@@ -229,6 +235,11 @@ impl PointRow {
     #[must_use]
     pub const fn place(&self) -> (u32, LogIndex) {
         (self.generation, self.index)
+    }
+
+    /// Whether the backup has no content: no items, or only directories and empty files.
+    pub const fn is_empty(&self) -> bool {
+        self.items == 0 || self.logical_bytes == 0
     }
 
     /// Whether every source was proved. Only such points count as good; one without any source
@@ -574,6 +585,8 @@ pub struct Finding {
     pub message: String,
     /// What to do about it.
     pub remedy: String,
+    /// Backups that it holds, oldest first. Read them with [`crate::State::held_by`].
+    pub held: Vec<Sequence>,
 }
 
 /// The fleet's certificate authority. Written once, by `SetAuthority`.

@@ -59,6 +59,7 @@ impl Topic {
             severity: self.kind.severity,
             message: message.into(),
             remedy: self.kind.remedy.to_owned(),
+            held: Vec::new(),
         }
     }
 

@@ -220,6 +220,8 @@ fn differ_in_head_alone(one: &Cluster, other: &Cluster) -> bool {
         head: _,
         lineage,
         sequence_floor: _,
+        baseline: _,
+        agent: _,
     } = one;
     (name, signing_key, labels) == (&other.name, &other.signing_key, &other.labels)
         && (kube_system_uid, epoch, lineage)
@@ -229,4 +231,5 @@ fn differ_in_head_alone(one: &Cluster, other: &Cluster) -> bool {
 fn say_the_same(one: &Finding, other: &Finding) -> bool {
     (one.severity, one.since, &one.message, &one.remedy)
         == (other.severity, other.since, &other.message, &other.remedy)
+        && one.held == other.held
 }

@@ -712,6 +712,7 @@ mod tests {
             severity: Severity::Info,
             message: text,
             remedy: String::new(),
+            held: Vec::new(),
         });
         Request { session: None, time: LogTime::ZERO, sender: None, command }
     }

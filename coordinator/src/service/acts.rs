@@ -1,7 +1,7 @@
 //! Acts that need a second admin and wait.
 
 use coordinator_core::{
-    Command, DecideAct, DelayedAct, DelayedRow, Erasure, HoldPoint, Outcome, RequestAct,
+    Command, DecideAct, DelayedAct, DelayedRow, Erasure, Hold, HoldPoint, Outcome, RequestAct,
     SetActDelay, State,
 };
 use proto::identity::Role;
@@ -16,6 +16,9 @@ use super::{Shared, convert};
 
 /// What an agent overwrites is held for a week; its clock may be off.
 const AGENT_HOLD_MS_MAX: u64 = 8 * 24 * 60 * 60 * 1000;
+
+/// The expiry reported for a backup that a finding holds: 9999-01-01.
+const INDEFINITELY: LogTime = LogTime::from_millis(253_370_764_800_000);
 
 /// The `Acts` service.
 pub(crate) struct ActsService(pub(crate) Shared);
@@ -65,24 +68,27 @@ impl Shared {
     ) -> Result<v1::HoldPointResponse, ApiError> {
         let view = self.view(false).await?;
         let found = chosen::cluster(&view.state, &message.cluster_name);
+        let mut until = LogTime::from_millis(message.until_ms);
         let cluster = match agent_of {
             None => found?,
             Some(own) => {
-                let latest = self.raft.log_time_now().await.as_millis() + AGENT_HOLD_MS_MAX;
-                // Of other clusters it does not even hear whether there are any.
-                let own = found.ok().filter(|cluster| cluster.id == own);
-                own.filter(|_| message.until_ms <= latest).ok_or_else(|| {
+                // An agent with a wrong clock gets the longest hold that it may have, not a refusal.
+                let now = self.raft.log_time_now().await;
+                let latest = now.plus_millis(AGENT_HOLD_MS_MAX);
+                if until <= now || until > latest {
+                    until = latest;
+                }
+                // The error does not reveal whether another cluster exists.
+                found.ok().filter(|cluster| cluster.id == own).ok_or_else(|| {
                     ApiError::new(
                         Code::PermissionDenied,
-                        "an agent may hold points of its own cluster, for at most eight days: an \
-                         operator may hold others, and for longer",
+                        "an agent may only hold backups of its own cluster",
                     )
                 })?
             }
         };
         let newest = cluster.head.sequence;
         let sequence = if message.sequence == 0 { newest } else { Sequence::new(message.sequence) };
-        let until = LogTime::from_millis(message.until_ms);
         let command = Command::HoldPoint(HoldPoint { cluster: cluster.id, sequence, until });
         match self.write(message.write_id.as_ref(), command).await? {
             Outcome::PointHeld { until } => {
@@ -133,13 +139,24 @@ fn holds(
     let wanted = Wanted::or_all(request)?;
     let choice = Choice::of(state, &request.cluster, &request.selector)?;
     let rows = choice.clusters(state).flat_map(|cluster| {
-        let held = state.holds_of(&cluster.id).filter(|(_, hold)| hold.until > now);
-        held.map(move |(sequence, hold)| {
-            let place = Place::default().id(cluster.id.as_bytes()).number(sequence.get());
-            (place, (cluster, sequence, hold))
-        })
+        let place =
+            |sequence: Sequence| Place::default().id(cluster.id.as_bytes()).number(sequence.get());
+        let timed = state.holds_of(&cluster.id).filter(|(_, hold)| hold.until > now);
+        let timed = timed
+            .map(move |(sequence, hold)| (place(sequence), convert::hold(cluster, sequence, hold)));
+        let by_findings = state.finding_holds(&cluster.id);
+        let by_findings =
+            by_findings.filter(|(sequence, ..)| state.point(&cluster.id, *sequence).is_some());
+        timed.chain(by_findings.map(move |(sequence, key, finding)| {
+            let hold = Hold { until: INDEFINITELY, by: String::new(), since: finding.since };
+            let row = v1::HeldPoint {
+                finding: key.kind.clone(),
+                ..convert::hold(cluster, sequence, &hold)
+            };
+            (place(sequence).text(&key.kind).text(&key.subject), row)
+        }))
     });
-    Ok(wanted.cut(rows, |(cluster, sequence, hold)| convert::hold(cluster, sequence, hold)))
+    Ok(wanted.cut(rows, |row| row))
 }
 
 fn erased(state: &State, act: LogIndex, row: &Erasure) -> v1::ErasedKeys {

@@ -5,11 +5,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::{AGENT_COPIED, CLUSTER_UNKNOWN};
-use coordinator_core::{Command, Scope, Topic};
+use coordinator_core::{AgentVersion, Command, PROTECTION_LEVEL, RecordAgent, Scope, State, Topic};
 use futures::future::join_all;
 use proto::ApiError;
-use proto::v1::{AgentProcess, AttendRequest, AttendResponse, HeardAgent, HeardAgentsRequest};
-use proto_types::{ClusterId, Code, NodeId};
+use proto::v1::{
+    self, AgentProcess, AttendRequest, AttendResponse, HeardAgent, HeardAgentsRequest,
+};
+use proto_types::{ClusterId, Code, Level, NodeId};
 
 use super::{Shared, convert, core_request, members, no_cluster};
 use crate::attendance::{copies, rival};
@@ -118,6 +120,11 @@ impl Shared {
         };
         self.attendance.note(cluster, agent, now_ms, gathers);
         let Some(rival) = rival else {
+            self.heartbeats.record(cluster, self.env.clock.elapsed_millis(), 0, message.leaves);
+            // An agent that opened its session before the coordinators were upgraded is recorded here.
+            if self.raft.local().state.cluster(&cluster).is_some_and(|row| row.agent.is_none()) {
+                self.record_agent(cluster, message.agent).await;
+            }
             if stands && copies(&process, &heard).all(|(copy, _)| copy.has_left) {
                 self.tell(finding.clear()).await;
             }
@@ -136,6 +143,36 @@ impl Shared {
             self.tell(finding.raise(&held).into()).await;
         }
         Ok(AttendResponse { held })
+    }
+
+    /// Records the version of a cluster's agent if it has changed.
+    pub(super) async fn record_agent(&self, cluster: ClusterId, agent: Option<v1::AgentVersion>) {
+        let agent = agent.and_then(|v1::AgentVersion { version, level }| {
+            let level = Level::new(u16::try_from(level).ok().filter(|level| *level > 0)?);
+            Some(AgentVersion { version, level }).filter(AgentVersion::is_valid)
+        });
+        let state = self.raft.local().state;
+        let has_changed = state.cluster(&cluster).is_some_and(|row| row.agent != agent);
+        if has_changed && state.level() >= PROTECTION_LEVEL {
+            let command = Command::RecordAgent(RecordAgent { cluster, agent });
+            if let Err(error) = self.accepted(core_request(None, command)).await {
+                tracing::warn!(%error, "could not record the agent's version");
+            }
+        }
+    }
+
+    /// Adds the state of their agents to these clusters.
+    pub(super) fn add_agents<'a>(
+        &self,
+        state: &State,
+        clusters: impl Iterator<Item = &'a mut v1::Cluster>,
+    ) {
+        let (now_ms, clock) = (self.env.clock.elapsed_millis(), self.env.clock.now());
+        for cluster in clusters {
+            let id = ClusterId::from_slice(&cluster.cluster_id).ok();
+            let row = id.and_then(|id| state.cluster(&id));
+            cluster.agent = row.map(|row| self.heartbeats.status(state, row, now_ms, clock));
+        }
     }
 
     /// The next word of either agent tells it again.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use coordinator_core::{
     AcquireEpoch, AddedBundle, ChangedContent, ClearFinding, Command, CommitPoint, Content,
-    EndUpload, FindingKey, Instance, OpenUpload, Outcome, RaiseFinding, RenewLease, Scope,
-    UploadEnd,
+    EndUpload, FindingKey, Instance, OpenUpload, Outcome, PROTECTION_LEVEL, RaiseFinding,
+    RenewLease, Scope, UploadEnd, limits,
 };
 use futures::future::try_join_all;
 use proto::v1::backup_server::Backup;
@@ -143,6 +143,7 @@ impl BackupService {
         let Outcome::EpochAcquired { epoch, .. } = outcome else {
             return Err(super::unexpected(&outcome));
         };
+        self.0.record_agent(cluster, message.agent).await;
         let view = self.0.raft.local();
         let state = &view.state;
         let row = state.cluster(&cluster).ok_or_else(|| super::vanished("cluster"))?;
@@ -518,12 +519,14 @@ impl BackupService {
             since_ms: finding.since.as_millis(),
             kind: key.kind.clone(),
             subject: key.subject.clone(),
+            held_points: convert::numbers(&view.state.held_by(key, finding)),
             ..v1::Finding::default()
         });
+        let holds_points = view.state.level() >= PROTECTION_LEVEL;
         let answer = v1::ReportFindingsResponse {
             answered: message.ask,
             standing: standing.collect(),
-            holds_points: false,
+            holds_points,
         };
         let key = |finding: &v1::Finding| FindingKey {
             scope: Scope::Cluster(cluster),
@@ -532,7 +535,9 @@ impl BackupService {
         };
         let mut raise = Vec::with_capacity(message.raise.len());
         for finding in message.raise {
+            let held = finding.held_points.iter().filter(|_| holds_points);
             raise.push(Command::RaiseFinding(RaiseFinding {
+                held: held.take(limits::HELD_PER_FINDING_MAX).copied().map(Sequence::new).collect(),
                 key: key(&finding),
                 severity: convert::severity_row(finding.severity())?,
                 message: finding.message,

@@ -61,6 +61,7 @@ pub(super) fn cluster_as(row: &Cluster, revoked: bool) -> v1::Cluster {
         registered_ms: row.registered.as_millis(),
         next_sequence: row.next_sequence().get(),
         revoked,
+        agent: None,
     }
 }
 
@@ -172,7 +173,12 @@ pub(super) fn hold(cluster: &Cluster, sequence: Sequence, row: &Hold) -> v1::Hel
         until_ms: row.until.as_millis(),
         by: row.by.clone(),
         since_ms: row.since.as_millis(),
+        finding: String::new(),
     }
+}
+
+pub(super) fn numbers(sequences: &[Sequence]) -> Vec<u64> {
+    sequences.iter().map(|sequence| sequence.get()).collect()
 }
 
 /// `cluster`: the one that it is of.
@@ -195,7 +201,7 @@ pub(super) fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>
         message: with_date(key, &row.message).unwrap_or_else(|| row.message.clone()),
         remedy: row.remedy.clone(),
         cluster_name,
-        held_points: Vec::new(),
+        held_points: numbers(&row.held),
     }
 }
 

@@ -37,7 +37,10 @@ impl FleetService {
             clusters.extend(state.clusters().map(|row| lists::status(state, row, &stored, &look)));
             findings.extend(state.findings().map(|(key, row)| lists::finding(state, key, row)));
         }
+        self.0.add_agents(state, clusters.iter_mut().filter_map(|row| row.cluster.as_mut()));
         let nodes = self.0.node_statuses(&view).await;
+        let this = nodes.iter().find(|node| node.node_id == self.0.config.node_id.get());
+        let offset_ms = this.and_then(|node| node.clock_offset_ms).unwrap_or(0);
         let fleet = state.fleet();
         Ok(v1::GetStatusResponse {
             read: Some(self.0.read_info(&view, stale)),
@@ -62,6 +65,8 @@ impl FleetService {
             last_good_snapshot: state.last_good_snapshot().map(bundles::scheduled_snapshot),
             level: u32::from(state.level().get()),
             time_frozen_since_ms: state.freeze().map_or(0, |freeze| freeze.since.as_millis()),
+            clock_ms: self.0.env.clock.now().as_millis().saturating_sub_signed(offset_ms),
+            has_policies: state.policies().is_some_and(|policies| !policies.list.is_empty()),
         })
     }
 
@@ -120,7 +125,8 @@ impl Fleet for FleetService {
             self.0.caller(&request)?.operator("list clusters", Role::Viewer)?;
             let message = request.get_ref();
             let view = self.0.view(message.stale).await?;
-            let page = lists::clusters(&view.state, message)?;
+            let mut page = lists::clusters(&view.state, message)?;
+            self.0.add_agents(&view.state, page.rows.iter_mut());
             Ok(v1::ListClustersResponse {
                 read: Some(self.0.read_info(&view, message.stale)),
                 clusters: page.rows,
@@ -140,7 +146,9 @@ impl Fleet for FleetService {
             let message = request.get_ref();
             let view = self.0.view(message.stale).await?;
             let look = self.0.keeper.looked_into_bucket(STATUS_AGE).await;
-            let page = lists::statuses(&view.state, &look, message)?;
+            let mut page = lists::statuses(&view.state, &look, message)?;
+            let clusters = page.rows.iter_mut().filter_map(|row| row.cluster.as_mut());
+            self.0.add_agents(&view.state, clusters);
             Ok(v1::ListClusterStatusesResponse {
                 read: Some(self.0.read_info(&view, message.stale)),
                 clusters: page.rows,

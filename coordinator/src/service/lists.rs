@@ -99,7 +99,8 @@ fn cluster_of<'a>(state: &'a State, key: &FindingKey) -> Option<&'a Cluster> {
 }
 
 pub(super) fn finding(state: &State, key: &FindingKey, row: &Finding) -> v1::Finding {
-    convert::finding(key, row, cluster_of(state, key))
+    let held_points = convert::numbers(&state.held_by(key, row));
+    v1::Finding { held_points, ..convert::finding(key, row, cluster_of(state, key)) }
 }
 
 pub(super) fn findings(

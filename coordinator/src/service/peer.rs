@@ -224,6 +224,15 @@ impl Peer for PeerService {
         Ok(Response::new(v1::HeardAgentsResponse { agents }))
     }
 
+    async fn list_heartbeats(
+        &self,
+        request: Request<v1::ListHeartbeatsRequest>,
+    ) -> Result<Response<v1::ListHeartbeatsResponse>, Status> {
+        self.member(&request)?;
+        let heartbeats = self.0.heartbeats.list(self.0.env.clock.elapsed_millis());
+        Ok(Response::new(v1::ListHeartbeatsResponse { heartbeats }))
+    }
+
     async fn sees_sign(
         &self,
         request: Request<v1::SeesSignRequest>,

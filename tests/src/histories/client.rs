@@ -186,6 +186,7 @@ impl Client {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(self.register.patient.next_write_id()),
             instance_id: self.random.u128(..).to_be_bytes().to_vec().into(),
+            agent: None,
         };
         let node = self.random.usize(0..self.register.nodes.len());
         let begun = self.history.now();

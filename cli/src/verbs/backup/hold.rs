@@ -40,6 +40,9 @@ struct HoldView {
     until: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
+    /// The kind of the open finding that holds the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    finding: Option<String>,
 }
 
 pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> {
@@ -62,6 +65,7 @@ pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> 
         point: arguments.point.to_string(),
         until: views::time(held.until_ms),
         by: None,
+        finding: None,
     };
     context.screen.show(&view, |view| {
         format!("held         {}, until {}: nobody can delete it before\n", view.point, view.until)
@@ -77,6 +81,7 @@ pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()>
             point: format!("{}@{}", hold.cluster, hold.sequence),
             until: views::time(hold.until_ms),
             by: Some(hold.by.clone()),
+            finding: Some(hold.finding.clone()).filter(|kind| !kind.is_empty()),
         })
         .collect();
     context.screen.show(&views, |views| {
@@ -87,7 +92,10 @@ pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()>
         for view in views {
             rows.push([
                 view.point.clone(),
-                views::local(&view.until, context.now.time_zone()),
+                match &view.finding {
+                    Some(kind) => format!("the finding {kind} is cleared"),
+                    None => views::local(&view.until, context.now.time_zone()),
+                },
                 view.by.clone().unwrap_or_default(),
             ]);
         }

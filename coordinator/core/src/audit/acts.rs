@@ -114,6 +114,7 @@ impl Command {
             Self::SetPolicies(_) => ("apply-policy", Always),
             Self::SetLabels(_) => ("label-cluster", Always),
             Self::RemovePoints(_) => ("remove-points", Always),
+            Self::RecordAgent(_) => ("record-agent", Refused),
         };
         Some(Act { word, when })
     }
@@ -246,6 +247,7 @@ pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Su
             Subject::cluster(command.cluster).with_text(&retention_set(outcome, all))
         }
         Command::RemovePoints(command) => Subject::cluster(command.cluster),
+        Command::RecordAgent(command) => Subject::cluster(command.cluster),
         Command::RecordHolders(_)
         | Command::RecordObjects(_)
         | Command::AnnounceObject(_)

@@ -183,6 +183,7 @@ pub(super) fn to_wire(outcome: &Outcome) -> WireOutcome {
             ..empty
         },
         Outcome::PointsRemoved { removed } => WireOutcome { kind: 121, done: *removed, ..empty },
+        Outcome::AgentRecorded => WireOutcome { kind: 122, ..empty },
     }
 }
 
@@ -275,6 +276,7 @@ pub(super) fn from_wire(wire: WireOutcome) -> Result<Outcome, DecodeError> {
             withdrawn: (wire.number != 0).then(|| LogIndex::new(wire.number)),
         },
         121 => Outcome::PointsRemoved { removed: wire.done },
+        122 => Outcome::AgentRecorded,
         _ => return Err(DecodeError::Unknown { what: WHAT }),
     };
     // Fields that mean nothing for this kind must not be there.

@@ -9,7 +9,7 @@ use super::wire::{
     At, WireAuthority, WireFindingKey, WireId, WireJump, WireProof, WireRecovery, WireWord, array,
     id, id_or_none, ids, level, nodes, present, put_ids, put_nodes, put_or_none, word,
 };
-use super::{DecodeError, audit, bucket, delayed, enrolment, erasure, keys, retention};
+use super::{DecodeError, agents, audit, bucket, delayed, enrolment, erasure, keys, retention};
 use crate::command::{
     AbandonRestore, AcquireEpoch, AddNode, AddedBundle, BeginChange, BeginRestore, ChangedContent,
     ClearFinding, Command, CommitPoint, ConfirmTime, Content, CreateJoinToken, EndReadLease,
@@ -41,7 +41,7 @@ pub(super) struct WireRequest {
         oneof = "WireCommand",
         tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, \
                 34, 35, 36, 37, 38, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 52, 53, 60, 63, 64, 65, 66, 67, 68, 69, 70, 71, 75, 110, \
-                120, 121, 122"
+                120, 121, 122, 123"
     )]
     command: Option<WireCommand>,
 }
@@ -160,6 +160,8 @@ enum WireCommand {
     SetLabels(retention::WireLabels),
     #[prost(message, tag = "122")]
     RemovePoints(retention::WireRemove),
+    #[prost(message, tag = "123")]
+    RecordAgent(agents::WireRecordAgent),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -422,6 +424,8 @@ struct WireRaiseFinding {
     message: String,
     #[prost(string, tag = "4")]
     remedy: String,
+    #[prost(uint64, repeated, tag = "5")]
+    held: Vec<u64>,
 }
 
 pub(super) fn to_wire(request: &Request) -> WireRequest {
@@ -490,6 +494,7 @@ fn put_command(command: &Command) -> WireCommand {
             severity: c.severity.number(),
             message: c.message.clone(),
             remedy: c.remedy.clone(),
+            held: c.held.iter().map(|sequence| sequence.get()).collect(),
         }),
         Command::ClearFinding(c) => WireCommand::ClearFinding(WireFindingKey::put(&c.key)),
         Command::AddNode(c) => {
@@ -569,6 +574,7 @@ fn put_command(command: &Command) -> WireCommand {
         Command::SetPolicies(c) => WireCommand::SetPolicies(retention::put_policies(&c.policies)),
         Command::SetLabels(c) => WireCommand::SetLabels(retention::put_labels(c)),
         Command::RemovePoints(c) => WireCommand::RemovePoints(retention::put_remove(c)),
+        Command::RecordAgent(c) => WireCommand::RecordAgent(agents::put_record(c)),
     }
 }
 
@@ -684,6 +690,7 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
             severity: word(at("severity"), c.severity)?,
             message: c.message,
             remedy: c.remedy,
+            held: c.held.into_iter().map(Sequence::new).collect(),
         }),
         WireCommand::ClearFinding(key) => {
             Command::ClearFinding(ClearFinding { key: WireFindingKey::get(at("key"), Some(key))? })
@@ -786,6 +793,7 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
         }
         WireCommand::SetLabels(c) => Command::SetLabels(Box::new(retention::get_labels(c)?)),
         WireCommand::RemovePoints(c) => Command::RemovePoints(retention::get_remove(&c)?),
+        WireCommand::RecordAgent(c) => Command::RecordAgent(agents::get_record(c)?),
     })
 }
 

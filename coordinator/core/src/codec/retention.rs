@@ -134,19 +134,29 @@ pub(super) struct WireRemove {
     /// The first and the last number of each.
     #[prost(uint64, repeated, tag = "2")]
     runs: Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    verified: Vec<u64>,
 }
 
 pub(super) fn put_remove(command: &RemovePoints) -> WireRemove {
-    let runs = command.runs.iter().flat_map(|run| [run.first.get(), run.last.get()]).collect();
-    WireRemove { cluster: command.cluster.put(), runs }
+    let put =
+        |runs: &[Run]| runs.iter().flat_map(|run| [run.first.get(), run.last.get()]).collect();
+    let (runs, verified) = (put(&command.runs), put(&command.verified));
+    WireRemove { cluster: command.cluster.put(), runs, verified }
 }
 
 pub(super) fn get_remove(wire: &WireRemove) -> Result<RemovePoints, DecodeError> {
-    let (runs, []) = wire.runs.as_chunks() else { return Err(At("log entry", "runs").invalid()) };
     let run =
         |[first, last]: &[u64; 2]| Run { first: Sequence::new(*first), last: Sequence::new(*last) };
-    let cluster = id(At("log entry", "cluster"), &wire.cluster)?;
-    Ok(RemovePoints { cluster, runs: runs.iter().map(run).collect() })
+    let get = |numbers: &[u64], field| match numbers.as_chunks() {
+        (runs, []) => Ok(runs.iter().map(run).collect()),
+        _ => Err(At("log entry", field).invalid()),
+    };
+    Ok(RemovePoints {
+        cluster: id(At("log entry", "cluster"), &wire.cluster)?,
+        runs: get(&wire.runs, "runs")?,
+        verified: get(&wire.verified, "verified")?,
+    })
 }
 
 #[derive(Clone, PartialEq, Message)]

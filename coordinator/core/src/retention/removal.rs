@@ -5,11 +5,12 @@ use std::fmt;
 
 use proto_types::{ClusterId, LogTime, Sequence, count};
 
+use super::PROTECTION_LEVEL;
 use super::policy::Plan;
 use super::verdicts::needed_by;
 use crate::apply::Context;
 use crate::leases::within;
-use crate::limits::{REMOVED_POINTS_MAX, REMOVED_RUNS_MAX};
+use crate::limits::{REMOVED_POINTS_MAX, REMOVED_RUNS_MAX, VERIFIED_RUNS_MAX};
 use crate::outcome::Outcome;
 use crate::refusal::{Limit, Refusal};
 use crate::rows::{Cluster, PointRow};
@@ -41,6 +42,12 @@ impl Run {
         }
         runs
     }
+
+    /// Whether one of `runs`, which ascend, contains the number.
+    pub(super) fn any_contains(runs: &[Self], number: Sequence) -> bool {
+        let run = runs.get(runs.partition_point(|run| run.last < number));
+        run.is_some_and(|run| (run.first..=run.last).contains(&number))
+    }
 }
 
 impl fmt::Display for Run {
@@ -60,6 +67,9 @@ pub struct RemovePoints {
     pub cluster: ClusterId,
     /// Which.
     pub runs: Vec<Run>,
+    /// The backups whose bundles the leader has read back and checked, ascending. From
+    /// [`PROTECTION_LEVEL`] on, nothing is pruned unless these alone satisfy the policy.
+    pub verified: Vec<Run>,
 }
 
 pub(crate) fn remove(
@@ -70,14 +80,17 @@ pub(crate) fn remove(
     let cluster = clusters::require(state, &command.cluster)?;
     time::require_flowing(state)?;
     within(Limit::Removed, command.runs.len(), REMOVED_RUNS_MAX)?;
+    within(Limit::Removed, command.verified.len(), VERIFIED_RUNS_MAX)?;
     let is_named = |point: &&PointRow| {
         command.runs.iter().any(|run| (run.first..=run.last).contains(&point.sequence))
     };
     let verdicts = state.verdicts(cluster, context.now);
-    let going: Vec<&PointRow> =
-        verdicts.going().filter(is_named).take(REMOVED_POINTS_MAX).collect();
-    let needed = needed_by(going.iter().copied());
-    let going: Vec<Sequence> = going.into_iter().map(|point| point.sequence).collect();
+    let named = verdicts.going().filter(is_named).take(REMOVED_POINTS_MAX);
+    let mut going: Vec<Sequence> = named.map(|point| point.sequence).collect();
+    if state.level >= PROTECTION_LEVEL && !verdicts.are_replaced(&going, &command.verified) {
+        going.clear();
+    }
+    let needed = needed_by(going.iter().filter_map(|number| state.point(&cluster.id, *number)));
     for sequence in &going {
         state.points.remove(&(command.cluster, *sequence));
         // One that is over.
@@ -100,6 +113,8 @@ impl State {
     /// What the leader has to propose for a cluster: the oldest points that go, as many as one entry
     /// takes. A point is left alone until the one after it is `grace_ms` old: an agent holds the point
     /// before a loss only when it has seen the loss.
+    ///
+    /// The leader must read back the backups in `verified` before it proposes the command.
     #[must_use]
     pub fn removal_due(
         &self,
@@ -126,6 +141,8 @@ impl State {
         }
         let mut runs = Run::join(going.into_iter());
         runs.truncate(REMOVED_RUNS_MAX);
-        (!runs.is_empty()).then_some(RemovePoints { cluster: cluster.id, runs })
+        let verified =
+            if self.level >= PROTECTION_LEVEL { verdicts.to_verify() } else { Vec::new() };
+        (!runs.is_empty()).then_some(RemovePoints { cluster: cluster.id, runs, verified })
     }
 }

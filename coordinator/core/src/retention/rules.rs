@@ -7,7 +7,7 @@ use proto_types::LogTime;
 
 use super::calendar::Zone;
 use super::keep::{Keep, Rule};
-use crate::rows::{Proof, ProofState, ReadPurpose};
+use crate::rows::{PointRow, Proof, ProofState, ReadPurpose};
 
 /// What the rules know of a point.
 #[derive(Debug, Clone, Copy)]
@@ -16,6 +16,12 @@ pub struct Candidate<'a> {
     pub committed: LogTime,
     /// Of its sources.
     pub proofs: &'a [Proof],
+}
+
+impl<'a> From<&'a PointRow> for Candidate<'a> {
+    fn from(point: &'a PointRow) -> Self {
+        Self { committed: point.committed, proofs: &point.proofs }
+    }
 }
 
 /// Why a point stays.
@@ -35,6 +41,10 @@ pub enum Reason<'a> {
     Held(LogTime),
     /// Its agent held it, and has been silent since.
     Unrenewed,
+    /// An open finding of this kind holds it.
+    Finding(&'a str),
+    /// It is the largest recent backup of a cluster that has shrunk.
+    BeforeShrinking,
     /// Somebody reads it.
     Read(ReadPurpose),
     /// The rules would want it in the place of a point that lacks bundles.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto_types::{BundleId, LogTime};
+use proto_types::{BundleId, LogTime, Sequence};
 
 use super::calendar::Zone;
 use super::keep::Keep;
@@ -76,15 +76,32 @@ impl State {
                 verdicts.reasons[at].push(reason);
             }
         }
+        for (sequence, key, _) in self.finding_holds(&cluster.id) {
+            verdicts.keep_last_good(sequence, Reason::Finding(&key.kind));
+        }
+        if let Some(largest) = self.last_before_shrinking(cluster) {
+            verdicts.keep_last_good(largest.sequence, Reason::BeforeShrinking);
+        }
         verdicts
     }
 }
 
 impl<'a> Verdicts<'a> {
+    /// Keeps a backup from before a loss. If it is damaged or already pruned, the newest intact backup
+    /// before it is kept too.
+    fn keep_last_good(&mut self, sequence: Sequence, reason: Reason<'a>) {
+        let end = self.points.partition_point(|point| point.sequence <= sequence);
+        let exact = end.checked_sub(1).filter(|at| self.points[*at].sequence == sequence);
+        let intact = self.points[..end].iter().rposition(|p| self.state.absent_of(p) == 0);
+        for at in exact.into_iter().chain(intact) {
+            if !self.reasons[at].contains(&reason) {
+                self.reasons[at].push(reason);
+            }
+        }
+    }
+
     fn follow(&mut self, keep: Keep, zone: &Zone) {
-        let candidate =
-            |point: &'a PointRow| Candidate { committed: point.committed, proofs: &point.proofs };
-        let all: Vec<_> = self.points.iter().map(|point| candidate(point)).collect();
+        let all: Vec<_> = self.points.iter().map(|point| Candidate::from(*point)).collect();
         stay(&all, keep, zone, &mut |at, reason| self.reasons[at].push(reason));
         // A point that cannot be restored pushes out none that can. It stays, too: bundles come back.
         if self.lacking(self.staying()).contains(&true) {
@@ -100,7 +117,7 @@ impl<'a> Verdicts<'a> {
     }
 
     /// Of each of these points, whether it needs a bundle that is nowhere.
-    fn lacking(&self, points: impl Iterator<Item = &'a PointRow>) -> Vec<bool> {
+    pub(super) fn lacking(&self, points: impl Iterator<Item = &'a PointRow>) -> Vec<bool> {
         // Neighbours need nearly the same, and to look a bundle up costs far more than to compare it.
         let (mut before, mut now): (Vec<(&BundleId, bool)>, _) = (Vec::new(), Vec::new());
         let lacks = |point: &'a PointRow| {

@@ -65,6 +65,8 @@ impl Speaker<'_> {
             Reason::Held(until) => {
                 format!("held until {}", self.time(until, "%Y-%m-%d %H:%M"))
             }
+            Reason::Finding(kind) => format!("held while the finding {kind} is open"),
+            Reason::BeforeShrinking => "the largest backup before the cluster shrank".to_owned(),
             Reason::Read(purpose) => format!("being read: {}", purpose.as_str()),
             Reason::StandsIn => "stands in for a point that lacks bundles".to_owned(),
             Reason::Awaited => {

@@ -169,6 +169,7 @@ fn audit_of_acts_names_their_subject_and_leaves_bookkeeping_out() {
             severity: Severity::Warning,
             message: "m".to_owned(),
             remedy: "r".to_owned(),
+            held: Vec::new(),
         })
     };
     let clear = |subject: &str| {
@@ -281,6 +282,7 @@ fn audit_table_of_acts_is_total_and_frozen() {
         ("apply-policy", "set_policies", "always"),
         ("label-cluster", "set_labels", "always"),
         ("remove-points", "remove_points", "always"),
+        ("record-agent", "record_agent", "refused"),
         ("acknowledge-erasure", "acknowledge_erasure", "always"),
         ("rotate-authority", "succeed_authority", "always"),
         ("show-authority", "show_authority", "refused"),

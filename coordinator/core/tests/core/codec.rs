@@ -232,6 +232,7 @@ fn entries_at_their_bounds_stay_under_4_kib() {
             severity: Severity::Info,
             message: "x".repeat(1_024),
             remedy: "x".repeat(1_024),
+            held: Vec::new(),
         }),
     ];
     for command in commands {

@@ -17,6 +17,7 @@ fn finding(scope: Scope, subject: &str, severity: Severity) -> RaiseFinding {
         severity,
         message: "no proved point since yesterday".to_owned(),
         remedy: "look at the agent".to_owned(),
+        held: Vec::new(),
     }
 }
 

@@ -118,6 +118,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
                 severity: Severity::Critical,
                 message: "the key is gone".to_owned(),
                 remedy: "bring it back".to_owned(),
+                held: Vec::new(),
             }),
         ),
         ("clear_finding", Command::ClearFinding(ClearFinding { key: key(Scope::Fleet) })),
@@ -228,6 +229,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
     let numbered = numbered.chain(crate::erasure::commands().into_iter().zip(11_001..));
     let numbered = numbered.chain(crate::succession::commands().into_iter().zip(11_101..));
     let numbered = numbered.chain(crate::retention_changes::commands().into_iter().zip(12_001..));
+    let numbered = numbered.chain(crate::retention_safety::commands().into_iter().zip(13_001..));
     let carried = ("commit_point-carried", crate::carried::sample());
     let numbered = numbered.chain([(carried, 8801)]);
     numbered
@@ -356,6 +358,7 @@ pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
                 withdrawn: Some(LogIndex::new(7)),
             },
         ),
+        ("agent_recorded".to_owned(), Outcome::AgentRecorded),
         ("points_removed".to_owned(), Outcome::PointsRemoved { removed: 5 }),
     ];
     let refused = |(name, refusal)| (format!("refused-{name}"), Outcome::Refused(refusal));
@@ -598,7 +601,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
         assert_eq!(&codec::decode_request(&frozen[name]).unwrap(), request, "{name}");
     }
     // Every command is among them: a new one does not compile here until it is counted.
-    let mut seen = [false; 51];
+    let mut seen = [false; 52];
     for (_, request) in &samples {
         seen[match &request.command {
             Command::InitFleet(_) => 0,
@@ -652,9 +655,10 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::SetPolicies(_) => 48,
             Command::SetLabels(_) => 49,
             Command::RemovePoints(_) => 50,
+            Command::RecordAgent(_) => 51,
         }] = true;
     }
-    assert_eq!(seen, [true; 51]);
+    assert_eq!(seen, [true; 52]);
 }
 
 #[test]
@@ -677,7 +681,7 @@ fn frozen_outcomes_of_version_1_are_read_and_written() {
             .chain(36..=37)
             .chain(44..=54)
             .chain(55..=58)
-            .chain([110, 120, 121])
+            .chain([110, 120, 121, 122])
             .collect()
     );
 }
@@ -699,6 +703,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     let erased = crate::erasure::state();
     let succession = crate::succession::state();
     let retention = crate::retention_changes::state();
+    let protected = crate::retention_safety::state();
     let samples = [
         ("state", &state),
         ("state-members", &members),
@@ -716,6 +721,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
         ("state-erased", &erased),
         ("state-succession", &succession),
         ("state-retention", &retention),
+        ("state-protected", &protected),
     ];
     let samples = samples.map(|(name, state)| (name.to_owned(), state_bytes(state)));
     check_frozen("state.hex", &samples);
@@ -736,6 +742,7 @@ fn frozen_state_of_version_1_is_read_and_written() {
     assert!(codec::read_state(&mut &frozen["state-erased"][..]).unwrap() == erased);
     assert!(codec::read_state(&mut &frozen["state-succession"][..]).unwrap() == succession);
     assert!(codec::read_state(&mut &frozen["state-retention"][..]).unwrap() == retention);
+    assert!(codec::read_state(&mut &frozen["state-protected"][..]).unwrap() == protected);
     assert!(state.uploads().count() > 0 && state.reads().count() > 0);
     assert!(state.findings().count() > 0 && state.session(&session(6)).is_some());
 }

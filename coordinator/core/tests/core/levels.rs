@@ -53,8 +53,9 @@ fn level_of_each_command_is_frozen() {
         let tag = codec::encode_request(&request);
         let expected = if of_two.contains(&name.as_str()) { TWO } else { request.command.level() };
         assert_eq!(request.command.level(), expected, "{name}: {tag:02x?}");
-        // Commands of level 1 have the tags up to 35, and carry no bundle.
-        let is_old = command_tag(&tag) <= 35 && name != "commit_point-carried";
+        // Commands of level 1 have the tags up to 35, carry no bundle, and hold no backup.
+        let is_extended = ["commit_point-carried", "raise_finding-held"].contains(&name.as_str());
+        let is_old = command_tag(&tag) <= 35 && !is_extended;
         assert_eq!(request.command.level() == ONE, is_old, "{name}");
     }
 }

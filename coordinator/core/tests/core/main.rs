@@ -26,6 +26,7 @@ mod restore;
 mod retention;
 mod retention_changes;
 mod retention_rules;
+mod retention_safety;
 mod scenario;
 mod sessions;
 mod status;

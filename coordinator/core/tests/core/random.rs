@@ -147,6 +147,7 @@ fn command(world: &mut World, action: &Action) -> Option<Command> {
             severity: Severity::Warning,
             message: "something".to_owned(),
             remedy: "do something".to_owned(),
+            held: Vec::new(),
         }),
         Action::Clear { n, subject } => {
             Command::ClearFinding(ClearFinding { key: finding_key(n, subject) })
@@ -193,7 +194,7 @@ fn command(world: &mut World, action: &Action) -> Option<Command> {
         }
         Action::Remove { n, first, more } => {
             let runs = vec![Run { first: seq(first.into()), last: seq((first + more).into()) }];
-            Command::RemovePoints(RemovePoints { cluster: cluster(n), runs })
+            Command::RemovePoints(RemovePoints { cluster: cluster(n), runs, verified: Vec::new() })
         }
         Action::ClockBack { ms } => {
             world.now_ms = world.now_ms.saturating_sub(ms);

@@ -90,7 +90,11 @@ fn through_bytes(state: &State) -> State {
 /// Whatever the leader may name.
 fn remove_all(world: &mut World) -> Outcome {
     let runs = vec![Run { first: seq(0), last: seq(u64::MAX) }];
-    world.ok(Command::RemovePoints(RemovePoints { cluster: cluster(1), runs }))
+    world.ok(Command::RemovePoints(RemovePoints {
+        cluster: cluster(1),
+        runs,
+        verified: Vec::new(),
+    }))
 }
 
 /// Six points of one hour: full, delta, unchanged, all anew, delta, delta. One a day is kept.
@@ -156,7 +160,11 @@ fn invariant_b2_nothing_goes_without_a_policy_nor_what_is_not_named() {
     assert_eq!(remove_all(&mut world), Outcome::PointsRemoved { removed: 0 });
     let mut world = six();
     let runs = vec![Run { first: seq(2), last: seq(3) }];
-    world.ok(Command::RemovePoints(RemovePoints { cluster: cluster(1), runs }));
+    world.ok(Command::RemovePoints(RemovePoints {
+        cluster: cluster(1),
+        runs,
+        verified: Vec::new(),
+    }));
     assert_eq!(numbers(&world), [1, 4, 5, 6]);
 }
 
@@ -280,7 +288,11 @@ fn retention_points_stand_alone_from_their_level_and_not_before() {
     world.commit_unchanged(1);
     let before = Level::new(RETENTION_LEVEL.get() - 1);
     world.ok(Command::RaiseLevel(RaiseLevel { to: before }));
-    let removal = Command::RemovePoints(RemovePoints { cluster: cluster(1), runs: vec![] });
+    let removal = Command::RemovePoints(RemovePoints {
+        cluster: cluster(1),
+        runs: vec![],
+        verified: Vec::new(),
+    });
     let refused = world.apply(&world.request(removal)).outcome;
     assert!(matches!(refused, Outcome::Refused(Refusal::LevelTooLow { .. })));
     // What an older program wrote is read, and written anew when the level has risen.

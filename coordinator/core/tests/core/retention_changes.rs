@@ -318,7 +318,7 @@ fn sample() -> Policies {
 /// Samples of the commands.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     let runs = [(1, 5), (9, 9)].map(|(first, last)| Run { first: seq(first), last: seq(last) });
-    let removal = RemovePoints { cluster: cluster(1), runs: runs.to_vec() };
+    let removal = RemovePoints { cluster: cluster(1), runs: runs.to_vec(), verified: Vec::new() };
     vec![
         ("set_policies", set(sample())),
         ("set_labels", label("env=dev")),

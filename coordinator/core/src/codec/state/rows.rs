@@ -16,7 +16,7 @@ use super::super::wire::{
     put_or_none, word,
 };
 use super::super::{
-    DecodeError, audit, bucket, delayed, enrolment, erasure, keys, retention, succession,
+    DecodeError, agents, audit, bucket, delayed, enrolment, erasure, keys, retention, succession,
 };
 use super::joining::WireJoinToken;
 use crate::rows::{
@@ -247,6 +247,10 @@ pub(super) struct WireCluster {
     lineage: u32,
     #[prost(uint64, tag = "20")]
     sequence_floor: u64,
+    #[prost(uint64, tag = "21")]
+    baseline: u64,
+    #[prost(message, optional, tag = "22")]
+    agent: Option<agents::WireAgent>,
 }
 
 pub(super) fn put_cluster(cluster: &Cluster) -> Row {
@@ -263,6 +267,8 @@ pub(super) fn put_cluster(cluster: &Cluster) -> Row {
         head_manifest: put_or_none(cluster.head.manifest.as_ref()),
         lineage: cluster.lineage,
         sequence_floor: cluster.sequence_floor.get(),
+        baseline: cluster.baseline.get(),
+        agent: cluster.agent.as_ref().map(agents::put_agent),
     })
 }
 
@@ -283,6 +289,8 @@ pub(super) fn get_cluster(wire: WireCluster) -> Result<Cluster, DecodeError> {
         },
         lineage: wire.lineage,
         sequence_floor: Sequence::new(wire.sequence_floor),
+        baseline: Sequence::new(wire.baseline),
+        agent: wire.agent.map(agents::get_agent).transpose()?,
     })
 }
 
@@ -624,6 +632,8 @@ pub(super) struct WireFinding {
     message: String,
     #[prost(string, tag = "6")]
     remedy: String,
+    #[prost(uint64, repeated, tag = "7")]
+    held: Vec<u64>,
 }
 
 pub(super) fn put_finding(key: &FindingKey, finding: &Finding) -> Row {
@@ -634,6 +644,7 @@ pub(super) fn put_finding(key: &FindingKey, finding: &Finding) -> Row {
         last_seen_ms: finding.last_seen.as_millis(),
         message: finding.message.clone(),
         remedy: finding.remedy.clone(),
+        held: finding.held.iter().map(|sequence| sequence.get()).collect(),
     })
 }
 
@@ -645,6 +656,7 @@ pub(super) fn get_finding(wire: WireFinding) -> Result<(FindingKey, Finding), De
         last_seen: LogTime::from_millis(wire.last_seen_ms),
         message: wire.message,
         remedy: wire.remedy,
+        held: wire.held.into_iter().map(Sequence::new).collect(),
     };
     Ok((WireFindingKey::get(at("key"), wire.key)?, finding))
 }

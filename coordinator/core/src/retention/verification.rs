@@ -1,0 +1,65 @@
+//! Lets backups be pruned only when the backups that were read back satisfy the policy alone.
+
+use std::collections::BTreeSet;
+
+use proto_types::{BundleId, ClusterId, Sequence};
+
+use super::policy::Plan;
+use super::removal::Run;
+use super::rules::{Candidate, stay};
+use super::verdicts::Verdicts;
+use crate::limits::VERIFIED_RUNS_MAX;
+use crate::rows::PointRow;
+use crate::state::State;
+
+impl Verdicts<'_> {
+    /// The backups to read back before any other is pruned: all that are kept.
+    pub(super) fn to_verify(&self) -> Vec<Run> {
+        let mut runs: Vec<Run> = Vec::new();
+        let mut follows_kept = false;
+        for (point, reasons) in self.all() {
+            // The last run may cover more backups than necessary, but never fewer.
+            let extends = follows_kept || runs.len() == VERIFIED_RUNS_MAX;
+            follows_kept = !reasons.is_empty();
+            match runs.last_mut() {
+                _ if reasons.is_empty() => {}
+                Some(run) if extends => run.last = point.sequence,
+                _ => runs.push(Run { first: point.sequence, last: point.sequence }),
+            }
+        }
+        runs
+    }
+
+    /// Whether the rules would still prune all of `pruned` (ascending) if the only other backups were
+    /// the intact ones in `verified`. Backups committed or damaged since then do not count.
+    pub(super) fn are_replaced(&self, pruned: &[Sequence], verified: &[Run]) -> bool {
+        let Plan::Rules(keep, zone) = self.plan else { return false };
+        let is_pruned = |point: &PointRow| pruned.binary_search(&point.sequence).is_ok();
+        let mut points = self.points.clone();
+        points.retain(|point| is_pruned(point) || Run::any_contains(verified, point.sequence));
+        let mut lacking = self.lacking(points.iter().copied()).into_iter();
+        points.retain(|_| lacking.next() == Some(false));
+        let candidates: Vec<_> = points.iter().map(|point| Candidate::from(*point)).collect();
+        let mut is_needed = false;
+        stay(&candidates, keep, zone, &mut |at, _| is_needed |= is_pruned(points[at]));
+        !points.is_empty() && !is_needed
+    }
+}
+
+impl State {
+    /// The bundles of the backups in `runs`, each once, with those of the newest backups last.
+    /// Backups that are already known to lack a bundle are left out.
+    pub fn bundles_to_verify(&self, cluster: &ClusterId, runs: &[Run]) -> Vec<BundleId> {
+        let (mut seen, mut bundles) = (BTreeSet::<BundleId>::new(), Vec::<BundleId>::new());
+        let points = self.points(cluster).rev();
+        for point in points.filter(|point| Run::any_contains(runs, point.sequence)) {
+            let unseen: Vec<_> = point.needs.iter().filter(|id| !seen.contains(*id)).collect();
+            if unseen.iter().all(|id| self.bundle(id).is_some_and(|row| !row.is_nowhere())) {
+                seen.extend(unseen.iter().copied());
+                bundles.extend(unseen);
+            }
+        }
+        bundles.reverse();
+        bundles
+    }
+}
