@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use coordinator_core::RETENTION_LEVEL;
 use proto::identity::{Party as Who, Role};
-use proto_types::Code;
+use proto_types::{Code, Level};
 use serde_json::json;
 use tests::fleet::NODES;
 use tests::founded::{Founded, Host};
@@ -74,8 +75,9 @@ async fn first_policy_after(old: &Path) {
     let file = fleet.scratch("files").join("fleet.yaml");
     std::fs::write(&file, FLEET).expect("written");
     let (file, label) = (text(&file), ["cluster", "label", "harbour", "env=prod"]);
+    let predates_retention = fleet.status(1).await.level < u32::from(RETENTION_LEVEL.get());
     for node in NODES {
-        if node == 3 && old != tests::binary::strongroom() {
+        if node == 3 && predates_retention {
             fleet.lead(1).await;
             let early = ann.run(&label).await;
             early.assert_refused("one is still old", Code::LevelTooLow, &[]);
@@ -86,7 +88,8 @@ async fn first_policy_after(old: &Path) {
         fleet.start_node(node).await;
         fleet.caught_up(node).await;
     }
-    until_so("the level rises", async || fleet.status(1).await.level >= 7).await;
+    let newest = u32::from(Level::NEWEST.get());
+    until_so("the level rises", async || fleet.status(1).await.level == newest).await;
     assert!(for_people(&ann, &["policy", "show"]).await.starts_with("no policy: every point"));
 
     let failed = ann.run(&["policy", "apply", file]).await;

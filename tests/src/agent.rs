@@ -116,9 +116,10 @@ impl Agent {
         let addresses = fleet.addresses();
         let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
         let recovery = fleet.recovery_files().with_file_name("recovery.pub");
-        let is_released = cli.program() != crate::binary::strongroom();
-        // Released ones make none, and do not know the word.
-        let backups = if is_released || tables.contains("[backups]") { "" } else { SCHEDULE_NEVER };
+        // Release 47aa29c rejects `schedule = "never"`, and takes no backup without a schedule.
+        let rejects_never = cli.program().ends_with("strongroom-47aa29c");
+        let backups =
+            if rejects_never || tables.contains("[backups]") { "" } else { SCHEDULE_NEVER };
         let config = format!(
             "cluster = \"{cluster}\"\ncoordinators = [{}]\nstate_dir = \".\"\n\
              {KEY_CHECK_NEVER}recovery_key = \"{}\"\n[tls]\nca = \"{}\"\ncertificate = \"{}\"\nkey = \"{}\"\n\
