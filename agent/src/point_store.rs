@@ -294,6 +294,18 @@ pub enum StoreError {
         /// What came.
         answered: String,
     },
+    /// The backup was pruned while it was being read.
+    #[error(
+        "cannot finish reading {cluster}@{sequence}: the backup was pruned after its read lease expired, which \
+         happens when a command is paused or cannot reach the coordinators for five minutes; choose another backup \
+         from `strongroom backup list --cluster {cluster}` and run the command again"
+    )]
+    Pruned {
+        /// The cluster's name.
+        cluster: String,
+        /// The backup's sequence number.
+        sequence: Sequence,
+    },
     /// The signature of an unchanged point's statement is none.
     #[error("the fleet answered with a statement's signature that is not 64 bytes long")]
     Statement,
@@ -339,7 +351,7 @@ impl StoreError {
             Self::Answer(_) | Self::Name(_) | Self::Statement => Code::Internal,
             Self::OtherPoint { .. } => Code::WrongCluster,
             Self::Stale => Code::Unavailable,
-            Self::NotListed(_) => Code::BundleNotFound,
+            Self::NotListed(_) | Self::Pruned { .. } => Code::BundleNotFound,
             Self::Length { .. } => Code::Damaged,
             Self::TooLarge { .. } => Code::TooLarge,
             Self::Export(error) => error.code(),

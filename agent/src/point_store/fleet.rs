@@ -201,6 +201,13 @@ impl Reading<'_> {
                     self.offset += chunk.len() as u64;
                     return Ok(Some(chunk));
                 }
+                Err(error) if error.code() == Code::BundleNotFound && self.is_pruned().await => {
+                    let PointInfo { cluster_name, sequence, .. } = &self.store.info;
+                    return Err(StoreError::Pruned {
+                        cluster: cluster_name.clone(),
+                        sequence: *sequence,
+                    });
+                }
                 Err(error) if error.is_retryable() && self.fruitless < FRUITLESS_TRIES_MAX => {
                     tracing::debug!(bundle = %self.bundle, %error, "reading elsewhere");
                     self.fruitless += 1;
@@ -212,6 +219,13 @@ impl Reading<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Whether the backup no longer exists.
+    async fn is_pruned(&mut self) -> bool {
+        let FleetPointStore { client, info, .. } = self.store;
+        let found = get_point(client, &info.cluster_name, PointSelector::Sequence(info.sequence));
+        found.await.is_err_and(|error| error.code() == Code::PointNotFound)
     }
 
     async fn try_next(&mut self) -> Result<Bytes, ApiError> {

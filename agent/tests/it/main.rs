@@ -9,6 +9,7 @@ mod fleet;
 mod history;
 mod keys;
 mod local;
+mod pruned;
 mod restore;
 mod seam;
 mod sources;
