@@ -3,6 +3,7 @@
 //! (invariant P1).
 
 mod consul;
+mod held;
 mod kubernetes;
 mod later;
 mod missing;
@@ -28,6 +29,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use serde::Serialize;
 
 use self::consul::ConsulArgs;
+use self::held::HeldBackup;
 use self::kubernetes::KubernetesArgs;
 use self::missing::{check_source, dangling, explained, idle, unmet};
 use self::neuvector::NeuVectorArgs;
@@ -174,6 +176,9 @@ struct RestoreView<'a> {
     /// Where one of them is restored: the newest point before in which all that is restored is proved.
     #[serde(skip_serializing_if = "Option::is_none")]
     newest_proved: Option<Proved>,
+    /// Earlier backups to restore instead, if this one is empty or follows a loss.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    held_backups: &'a [HeldBackup],
     /// Options that nothing in the point matches.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unmet: Vec<String>,
@@ -203,14 +208,17 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     let store = found.store.clone();
     let done = match found.open(&key, context).await {
         Ok(opened) => {
-            let way = Way { arguments: &arguments, request: &request, key: &key, context };
+            let held = held::find(&opened, &arguments, context).await;
+            held.iter().for_each(|backup| context.screen.note(&backup.warning()));
+            let way =
+                Way { arguments: &arguments, request: &request, key: &key, held: &held, context };
             let mut later = Vec::new();
             let ending = way.restore(&opened, &targets, &mut later).await;
             futures::future::join_all(later.iter().map(|point| point.store().end())).await;
             match ending {
                 Ok(Ending::Done) => require_whole(&opened),
-                Ok(Ending::Nothing(why)) => Err(why),
-                Err(error) => Err(explained(error, &way, &opened).await),
+                Ok(Ending::Nothing(why)) => Err(held::advise(why, &held)),
+                Err(error) => Err(held::advise(explained(error, &way, &opened).await, &held)),
             }
         }
         Err(error) => Err(error),
@@ -224,6 +232,7 @@ struct Way<'a> {
     arguments: &'a RestoreArgs,
     request: &'a Request,
     key: &'a PointKey,
+    held: &'a [HeldBackup],
     context: &'a Context,
 }
 
@@ -277,6 +286,7 @@ impl Way<'_> {
             trust,
             not_proved: not_proved(opened),
             newest_proved: before.as_ref().and_then(Before::proved),
+            held_backups: self.held,
             unmet,
             dangling,
             targets: TargetsView::of(&plan, &told, asked, arguments.to.is_some()),
@@ -286,7 +296,9 @@ impl Way<'_> {
         if looks_only {
             return Ok(Ending::Done);
         }
-        if let Some(why) = verdict::nothing(opened, &plan) {
+        if let Some(why) =
+            verdict::nothing(opened, &plan).or_else(|| held::empty_error(opened, plan.sources()))
+        {
             return Ok(Ending::Nothing(why));
         }
         verdict::check(&told)?;

@@ -64,7 +64,7 @@ pub(super) async fn explained(error: CliError, way: &Way<'_>, opened: &OpenedPoi
     if error.code() != Code::NothingMatches {
         return error;
     }
-    let Way { arguments, request, key, context } = way;
+    let Way { arguments, request, key, context, .. } = way;
     let choice = request.choice.clone();
     let (is_by_label, exclude) = (choice.opens(), choice.exclude.clone());
     let named = |text: &String| Named::new(text, None, &[]);
