@@ -16,6 +16,7 @@ mod harvest;
 mod hints;
 mod keys;
 mod known_blobs;
+mod loss;
 mod lost_keys;
 mod notebook;
 mod previous;

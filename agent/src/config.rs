@@ -2,6 +2,7 @@
 //! every problem names file, line, key and remedy. Reads no environment variable.
 
 mod backups;
+mod loss_detection;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,7 @@ use crate::sources::{Kind, Table};
 
 pub use crate::sources::SourceConfig;
 pub use backups::BackupsConfig;
+pub use loss_detection::LossDetectionConfig;
 
 /// An agent's configuration, checked.
 #[derive(Debug, Clone)]
@@ -51,6 +53,8 @@ pub struct Config {
     pub key_check: Duration,
     /// Without a proved point for so many hours there is a finding.
     pub stale_after_hours: u64,
+    /// Thresholds for mass deletion and mass overwrite.
+    pub loss_detection: LossDetectionConfig,
     /// What is backed up.
     pub sources: Vec<SourceConfig>,
 }
@@ -129,6 +133,8 @@ struct RawConfig {
     upload: UploadConfig,
     #[serde(default)]
     backups: backups::RawBackups,
+    #[serde(default)]
+    loss_detection: LossDetectionConfig,
     /// Read by their kinds.
     sources: Vec<IgnoredAny>,
 }
@@ -222,6 +228,7 @@ impl Config {
             sources.extend(source?);
         }
         let backups = raw.backups.check(&mut problems);
+        raw.loss_detection.check(&sources, &mut problems);
         if !problems.is_empty() {
             return Err(ConfigError::Values { path: path.to_owned(), problems });
         }
@@ -242,6 +249,7 @@ impl Config {
             asks_for_no_schedule: raw.backups.is_declined(),
             key_check: Duration::from_secs(raw.key_check_seconds),
             stale_after_hours: raw.backups.stale_after_hours,
+            loss_detection: raw.loss_detection,
             sources,
         })
     }

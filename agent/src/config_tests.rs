@@ -261,3 +261,16 @@ fn config_of_a_command() {
         assert!(error.contains(expected), "{error}\nexpected {expected}");
     }
 }
+
+#[test]
+fn loss_detection_thresholds_and_source_names_are_validated() {
+    let parse = |keys: &str| {
+        Config::parse(Path::new("agent.toml"), &format!("{GOOD}[loss_detection]\n{keys}"))
+    };
+    let config = parse("threshold_percent = 60\nskip_sources = [\"directory\"]").unwrap();
+    assert_eq!(config.loss_detection.threshold_percent, 60);
+    for keys in ["threshold_percent = 101", "window_days = 0", "skip_sources = [\"typo\"]"] {
+        let key = keys.split(' ').next().unwrap();
+        assert!(parse(keys).unwrap_err().to_string().contains(key), "{keys}");
+    }
+}

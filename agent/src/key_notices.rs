@@ -1,5 +1,5 @@
 //! What a person has to be told of a cluster's keys: noted beside them before anything is changed, and
-//! raised as findings with the next backup. They stand until somebody clears them: what they ask for
+//! raised as findings when the agent connects or with the next backup. They stand until somebody clears them: what they ask for
 //! is done elsewhere.
 
 use proto::v1;

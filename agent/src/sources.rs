@@ -10,6 +10,7 @@ mod guard;
 mod held;
 mod kind;
 pub mod kubernetes;
+pub(crate) mod loss;
 pub mod neuvector;
 mod pieces;
 mod trouble;

@@ -65,6 +65,7 @@ mod kubernetes_trouble;
 mod kubernetes_volume_snapshots;
 mod large_keys;
 mod loss;
+mod mass_loss;
 mod membership;
 mod messages;
 mod neuvector;

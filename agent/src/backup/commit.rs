@@ -19,6 +19,7 @@ use super::changes::Changes;
 use super::files::{self, Made};
 use super::findings::Troubles;
 use super::hints::Name;
+use super::loss::{CommittedChange, ItemDiff};
 use super::previous::Previous;
 use super::run::{Keep, Outcome, Run};
 use super::second_opinion::Committed;
@@ -319,7 +320,7 @@ impl Run<'_> {
             true => None,
             false => Some(Box::new(self.remember(Some(manifest), manifest, notes))),
         };
-        Ok(Outcome { point, previous, troubles, has_missed: false, keep })
+        Ok(Outcome { point, previous, troubles, has_missed: false, keep, change: None })
     }
 
     /// Takes over an acknowledged point.
@@ -337,10 +338,16 @@ impl Run<'_> {
         let sent: Vec<(PathBuf, BundleId)> =
             made.uploads.iter().map(|file| (file.path.clone(), file.id())).collect();
         let since = old.as_ref().map(|old| old.head.manifest);
+        let before = old.as_ref().map(|old| old.head.clone());
         let (mut items, mut hints) =
             old.map(|old| (Arc::unwrap_or_clone(old.current).items, old.hints)).unwrap_or_default();
         let changes = Arc::unwrap_or_clone(made.changes);
         let notes = changes.notes(&items);
+        let gone = changes.gone.iter().map(|place| &items[*place as usize]);
+        let change = before.map(|before| CommittedChange {
+            before,
+            diff: ItemDiff::between(gone, &changes.items),
+        });
         changes.apply(&mut items, &mut hints);
         let previous = Previous {
             head,
@@ -360,7 +367,7 @@ impl Run<'_> {
             }
             remember();
         };
-        Outcome { point, previous, troubles, has_missed: false, keep: Some(Box::new(keep)) }
+        Outcome { point, previous, troubles, has_missed: false, keep: Some(Box::new(keep)), change }
     }
 
     /// Writes what changed of the hints, with the manifest they now belong to.

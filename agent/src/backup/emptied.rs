@@ -2,7 +2,7 @@
 //! a cluster that somebody emptied. The point is made all the same. A finding names the last full one, and that
 //! is held, until the content is back or a person clears the finding.
 
-mod census;
+pub(super) mod census;
 mod losses;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +12,11 @@ use bundle::Manifest;
 use proto::ApiError;
 use proto::v1;
 use proto::v1::backup_client::BackupClient;
-use proto_types::{BundleId, Code, FindingKind, LogTime, Sequence, count};
+use proto_types::{BundleId, Code, FindingKind, Sequence, count};
 use serde::{Deserialize, Serialize};
 
 use super::engine::Engine;
-use super::previous::Previous;
+use super::previous::{Head, Previous};
 use crate::finding_kinds::source;
 use crate::sources::SourceConfig;
 use crate::{findings, home, point_store};
@@ -29,11 +29,13 @@ const HOUR_MILLIS: u64 = 3_600_000;
 /// So long a point is held at a time: an agent may hold none for more than eight days.
 const HOLD_MILLIS: u64 = 7 * 24 * HOUR_MILLIS;
 /// It is held anew when less than this is left.
-const HOLD_LEFT_MILLIS: u64 = 6 * 24 * HOUR_MILLIS;
+pub(super) const HOLD_LEFT_MILLIS: u64 = 6 * 24 * HOUR_MILLIS;
 /// Backups of changes follow each other within seconds: the fleet is not asked with each what stands.
-const ASK_MILLIS: u64 = 10 * 60_000;
+pub(super) const ASK_MILLIS: u64 = 10 * 60_000;
 /// A finding names so many points.
 const POINTS_MAX: usize = 8;
+/// The coordinators hold at most this many backups per finding.
+pub(super) const HELD_MAX: usize = 64;
 
 /// Something that was emptied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +121,10 @@ pub(super) struct Watch {
     notes: Notes,
     written: Notes,
     asked_millis: Option<u64>,
+    /// Whether the coordinators hold the backups that open findings name, so that no timed hold is needed.
+    coordinators_hold: bool,
+    /// For sources in a mass deletion: the backup and item count from before it began.
+    before_deletions: BTreeMap<String, (u64, u64)>,
 }
 
 impl Watch {
@@ -148,6 +154,23 @@ impl Watch {
             notes,
             ..Self::default()
         }
+    }
+
+    /// Whether no agent has recorded a backup in this state directory.
+    pub(super) fn is_new(&self) -> bool {
+        self.manifest.is_none() && self.notes.newest.is_empty()
+    }
+
+    /// Gives a reinstalled agent the backup before the newest, whose losses its predecessor may not have reported.
+    pub(super) fn recall(&mut self, head: &Head, manifest: &Manifest, now: u64) {
+        if self.is_new() {
+            self.look(head.sequence, head.manifest, manifest, now);
+        }
+    }
+
+    /// Whether a backup needs protection that the coordinators do not know about yet.
+    pub(super) fn has_unreported_loss(&self) -> bool {
+        self.notes.losses.iter().any(|loss| !loss.told && loss.held > 0)
     }
 
     /// Begins to know clusters anew where the keys are others than before. A finding that stands is for a person to end.
@@ -299,6 +322,11 @@ impl Watch {
         let before_full = before.iter().filter(is_of_all).find(|loss| loss.held > full.items);
         let (point, held, until_ms) = before_full
             .map_or((full.point, full.items, 0), |loss| (loss.point, loss.held, loss.until_ms));
+        let earlier = self.before_deletions.get(source).filter(|_| *part == Part::Whole);
+        let (point, held, until_ms) = match earlier {
+            Some(&(earlier, items)) if held > 0 && earlier < point => (earlier, items.max(held), 0),
+            _ => (point, held, until_ms),
+        };
         let ended = before.iter().filter(|loss| loss.part != *part).map(Loss::key).collect();
         let names = gone.iter().map(|path| Part::Top(path.clone()).shown()).collect::<Vec<_>>();
         match held {
@@ -356,6 +384,16 @@ impl Watch {
             standing.iter().any(|finding| finding.kind == kind && finding.subject == subject)
         };
         self.notes.losses.retain(|loss| !loss.told || stands(loss));
+        // A finding that was raised before the coordinators were upgraded holds nothing yet.
+        for finding in
+            standing.iter().filter(|it| self.coordinators_hold && it.held_points.is_empty())
+        {
+            let key = (finding.kind.clone(), finding.subject.clone());
+            let losses = self.notes.losses.iter_mut();
+            losses
+                .filter(|loss| loss.held > 0 && loss.key() == key)
+                .for_each(|loss| loss.told = false);
+        }
     }
 }
 
@@ -400,7 +438,9 @@ fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
             format!("it had {} and has {left} now; last full point: {points}", count(held, "item"))
         }
     };
-    Some(findings::raise(first.kind(), &first.source, message))
+    let to_hold = losses.iter().filter(|loss| loss.held > 0).map(|loss| loss.point);
+    let held_points = to_hold.collect::<BTreeSet<u64>>().into_iter().take(HELD_MAX).collect();
+    Some(v1::Finding { held_points, ..findings::raise(first.kind(), &first.source, message) })
 }
 
 impl Engine {
@@ -411,6 +451,7 @@ impl Engine {
             if let Some(session) = &self.session {
                 self.emptied.know_by(session.lineage);
             }
+            self.emptied.before_deletions = self.loss.before_deletions();
             self.emptied.look(head.sequence, head.manifest, current, now);
         }
     }
@@ -446,8 +487,10 @@ impl Engine {
         // Longer only where the finding is known to stand: a point must not be held for ever.
         let mut is_known = false;
         if is_told && self.emptied.asked_millis.is_none_or(is_long_ago) {
-            if let Some(standing) = self.standing().await? {
-                self.emptied.accept(&standing);
+            let response = self.open_findings().await?;
+            self.emptied.coordinators_hold = response.holds_points;
+            if response.answered {
+                self.emptied.accept(&response.standing);
                 is_known = true;
             }
             self.emptied.asked_millis = Some(elapsed);
@@ -468,38 +511,52 @@ impl Engine {
         };
         let due: BTreeSet<u64> =
             self.emptied.notes.losses.iter().filter(is_due).map(|loss| loss.point).collect();
+        if !due.is_empty() && !is_known && !self.emptied.coordinators_hold {
+            self.emptied.coordinators_hold = self.open_findings().await?.holds_points;
+        }
+        if self.emptied.coordinators_hold {
+            return Ok(());
+        }
         for point in due {
-            let until = LogTime::from_millis(now).plus_millis(HOLD_MILLIS);
-            match point_store::hold(&self.client, &self.config.cluster, Sequence::new(point), until)
-                .await
-            {
-                Ok(()) => {}
-                // The fleet was put back to before it: there is nothing to hold.
-                Err(error) if error.code() == Code::PointNotFound => {}
-                Err(error) => return Err(error),
-            }
+            let until_ms = self.place_timed_hold(point).await?;
             let of = self.emptied.notes.losses.iter_mut().filter(|loss| loss.point == point);
-            of.for_each(|loss| loss.until_ms = until.as_millis());
+            of.for_each(|loss| loss.until_ms = until_ms);
         }
         Ok(())
     }
 
+    /// Holds a backup for a week, and returns when the hold expires.
+    pub(super) async fn place_timed_hold(&self, point: u64) -> Result<u64, ApiError> {
+        let until = self.env.clock.now().plus_millis(HOLD_MILLIS);
+        match point_store::hold(&self.client, &self.config.cluster, Sequence::new(point), until)
+            .await
+        {
+            Err(error) if error.code() != Code::PointNotFound => Err(error),
+            // A backup that no longer exists needs no hold.
+            Ok(()) | Err(_) => Ok(until.as_millis()),
+        }
+    }
+
     /// The findings that stand of this cluster, without their words; `None` where nobody says.
     pub(crate) async fn standing(&self) -> Result<Option<Vec<v1::Finding>>, ApiError> {
+        let response = self.open_findings().await?;
+        Ok(response.answered.then_some(response.standing))
+    }
+
+    /// Asks for the cluster's open findings, and whether the coordinators hold backups for them.
+    pub(super) async fn open_findings(&self) -> Result<v1::ReportFindingsResponse, ApiError> {
         let request = v1::ReportFindingsRequest {
             write_id: Some(self.client.next_write_id()),
             epoch: self.status.epoch,
             ask: true,
             ..v1::ReportFindingsRequest::default()
         };
-        let response = self
-            .client
+        self.client
             .call("asking which findings stand", |channel| {
                 let request = request.clone();
                 async move { BackupClient::new(channel).report_findings(request).await }
             })
-            .await?;
-        Ok(response.answered.then_some(response.standing))
+            .await
     }
 }
 

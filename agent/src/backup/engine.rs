@@ -26,6 +26,7 @@ use super::emptied::Watch;
 use super::findings::{self, RolledBack, Troubles};
 use super::hints::Hints;
 use super::keys::{Blind, Wanted};
+use super::loss::LossDetector;
 use super::lost_keys::listed_bundles;
 use super::notebook::Notebook;
 use super::previous::{Head, Previous, Shelf};
@@ -152,6 +153,7 @@ pub struct Engine {
     pub(super) untold: Troubles,
     /// Which sources lost what they had.
     pub(super) emptied: Watch,
+    pub(super) loss: LossDetector,
     /// What the config says of the sources, and said when points were made.
     tables: Tables,
     /// The newest point that the fleet acknowledged to this agent.
@@ -197,6 +199,7 @@ impl Engine {
             .filter_map(|source| Some((source.name.clone(), source.settings.follower(&env)?)));
         let followers = followers.collect();
         let emptied = Watch::load(&config.state_dir, &config.sources);
+        let loss = LossDetector::load(&config.state_dir, !emptied.is_new());
         let tables = Tables::load(&config.state_dir, &config.sources);
         let uploads = Waits::new("upload", env.clock.clone());
         Ok(Self {
@@ -219,6 +222,7 @@ impl Engine {
             reported: None,
             untold: Troubles::new(),
             emptied,
+            loss,
             tables,
             notebook,
             keeping: None,
@@ -303,12 +307,22 @@ impl Engine {
             Some(_) => self.newest_point().await?,
         };
         self.status.head_sequence = head.as_ref().map_or(0, |head| head.sequence);
-        self.previous = self.open_or_begin_anew(head.as_ref()).await?;
+        let opened = self.open_or_begin_anew(head.as_ref()).await;
+        self.report_key_notices().await;
+        self.previous = opened?;
         if let Some(previous) = &self.previous {
             self.home.store_secret().settle(&previous.keyring)?;
         }
         self.tell_point(head.as_ref().map_or(0, |head| head.committed_ms), false);
         self.note_rollback();
+        // An agent may have stopped between a commit and its report.
+        if let Some(head) = &head {
+            self.check_for_loss(head, None).await;
+            self.look_for_losses();
+            if self.emptied.has_unreported_loss() {
+                self.tell_losses().await;
+            }
+        }
         self.synced = true;
         Ok(())
     }
@@ -683,13 +697,12 @@ impl Engine {
         spool: PathBuf,
         is_partial: bool,
     ) -> Result<v1::Point, BackupError> {
-        let Outcome { point, previous, troubles, has_missed, keep } = outcome;
+        let Outcome { point, previous, troubles, has_missed, keep, change } = outcome;
         self.has_missed = has_missed;
         self.status.head_sequence = point.sequence;
         self.status.incomplete = findings::incomplete(&troubles);
         self.tables.note(&previous.current.proofs, &self.env).await;
         self.previous = Some(previous);
-        self.look_for_losses();
         self.tell_point(point.committed_ms, is_partial);
         if let Some(session) = &mut self.session {
             session.blind = None;
@@ -702,6 +715,8 @@ impl Engine {
         let settled = self.settle_keys().await;
         self.note_head().await;
         self.report(troubles).await;
+        self.check_for_loss(&point, change).await;
+        self.look_for_losses();
         self.tell_losses().await;
         self.synced = true;
         settled?;

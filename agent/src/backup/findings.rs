@@ -143,6 +143,10 @@ pub(crate) fn of_others(
     standing.into_iter().filter(|finding| {
         // Values under a fixed key are as good as clear text where they are, whoever backs them up.
         let stays = [source::FIXED_KEY.name, source::DROPPED.name].contains(&&*finding.kind);
+        // Removing a source must not release its last good backup.
+        let stays = stays
+            || !finding.held_points.is_empty()
+            || [source::MASS_DELETION.name, source::MASS_OVERWRITE.name].contains(&&*finding.kind);
         finding.kind == AGENT_DISK_FULL.name
             || finding.kind.starts_with("source-") && !stays && !sources.contains(&finding.subject)
     })

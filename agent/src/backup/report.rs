@@ -50,6 +50,20 @@ impl Engine {
         }
     }
 
+    /// Raises the findings about lost or replaced keys without waiting for a backup, which may be a day away.
+    pub(super) async fn report_key_notices(&self) {
+        let raise: Vec<_> = self.home.notices().iter().map(|notice| notice.finding()).collect();
+        if raise.is_empty() {
+            return;
+        }
+        match self.tell(raise, Vec::new()).await {
+            Ok(()) => self.home.clear_notices(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot report a key change; retrying with the next backup")
+            }
+        }
+    }
+
     /// Raises and clears findings, as the active agent.
     pub(crate) async fn tell(
         &self,

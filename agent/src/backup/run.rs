@@ -19,6 +19,7 @@ use super::engine::{BackupRequest, Engine, Session};
 use super::files::{self, Files};
 use super::findings::{self, Troubles};
 use super::known_blobs::KnownBlobs;
+use super::loss::CommittedChange;
 use super::previous::Previous;
 use super::seal::{self, SealInput, ToRead};
 use crate::progress::{Phase, Progress, ProgressEvent};
@@ -61,6 +62,8 @@ pub(super) struct Outcome {
     pub(super) has_missed: bool,
     /// `None`: this machine has all that it needs.
     pub(super) keep: Option<Keep>,
+    /// `None` for an unchanged backup, and for one without a readable predecessor.
+    pub(super) change: Option<CommittedChange>,
 }
 
 /// Keeps sealed files and hints on this machine: without them the next backup fetches and reads more.

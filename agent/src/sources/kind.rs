@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use toml::Spanned;
 use toml::de::{DeValue, Error, ValueDeserializer};
 
+use super::loss::LossRules;
 use super::{Follower, Guard, KINDS, Source, SourceError, Trouble, Watch};
 use crate::history::lines::Telling;
 use crate::kubernetes::SecretPlace;
@@ -44,6 +45,8 @@ pub(crate) struct Kind {
     pub(crate) parts: Option<fn(&[Item]) -> Parts<'_>>,
     /// The path of the item that tells which of several a source is.
     pub(crate) identity: Option<&'static [u8]>,
+    /// How its items count toward mass deletion and mass overwrite.
+    pub(crate) loss: LossRules,
     /// What people are told of no other kind.
     pub(crate) findings: &'static [FindingKind],
 }

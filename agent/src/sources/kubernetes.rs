@@ -24,6 +24,7 @@ mod inventory;
 mod kinds;
 mod kubeconfig;
 mod list;
+mod loss;
 mod made;
 mod managers;
 mod mirror;

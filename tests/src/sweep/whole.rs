@@ -18,7 +18,7 @@ const EMPTY: [&str; 6] =
     ["LOCK", "marks", "next segment", "pending names", "reserve", "space samples"];
 /// What an agent's directory may hold, and who damages it. What is not in [`agent::sweep_directory`] is
 /// a cache or notes that begin anew, a list for people, or no file of the product's.
-const OF_AN_AGENT: [&str; 15] = [
+const OF_AN_AGENT: [&str; 16] = [
     "kek.key",
     "signing.key",
     "instance",
@@ -27,6 +27,7 @@ const OF_AN_AGENT: [&str; 15] = [
     "cache",
     "controllers.json",
     "emptied.json",
+    "losses.json",
     "tables.json",
     "spool",
     "lock",

@@ -169,7 +169,7 @@ impl Census {
 }
 
 /// Its items, which are sorted by source.
-fn of_source<'m>(manifest: &'m Manifest, source: &str) -> &'m [Item] {
+pub(crate) fn of_source<'m>(manifest: &'m Manifest, source: &str) -> &'m [Item] {
     let items = &manifest.items[..];
     let begin = items.partition_point(|item| item.key.source.as_str() < source);
     let end = items.partition_point(|item| item.key.source.as_str() <= source);
@@ -223,7 +223,7 @@ pub(super) fn has(manifest: &Manifest, source: &str, path: &[u8]) -> bool {
     find(manifest, source, path).is_some_and(holds_something)
 }
 
-fn find<'m>(manifest: &'m Manifest, source: &str, path: &[u8]) -> Option<&'m Item> {
+pub(crate) fn find<'m>(manifest: &'m Manifest, source: &str, path: &[u8]) -> Option<&'m Item> {
     let order = |item: &Item| (item.key.source.as_str(), &item.key.path[..]).cmp(&(source, path));
     manifest.items.binary_search_by(order).ok().map(|place| &manifest.items[place])
 }

@@ -9,6 +9,7 @@ use tokio::runtime::Handle;
 use toml::de::Error;
 
 use super::{CommandSource, Traces};
+use crate::sources::loss::{FILE_RULES, LossRules};
 use crate::sources::{Kind, Opening, Said, Settings, Source, SourceError, Table};
 
 /// The output of a command.
@@ -20,6 +21,7 @@ pub(crate) const KIND: Kind = Kind {
     telling: None,
     parts: None,
     identity: None,
+    loss: LossRules { is_stream: true, ..FILE_RULES },
     findings: &[],
 };
 

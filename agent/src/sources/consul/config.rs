@@ -20,6 +20,7 @@ pub(crate) const KIND: Kind = Kind {
     telling: None,
     parts: None,
     identity: None,
+    loss: super::keys::LOSS_RULES,
     findings: finding_kinds::ALL,
 };
 

@@ -6,10 +6,18 @@ use proto_types::count;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use crate::archives::Record;
+use crate::archives::{Record, is_record_of};
+use crate::sources::loss::{Comparison, GroupScope, LossRules, top_folder};
 
 /// Before the name of each key in a point, as in Consul's API: any name may be a key's.
 pub(super) const FOLDER: &str = "kv/";
+
+/// Keys count toward a mass loss, grouped by their top-level folder.
+pub(super) const LOSS_RULES: LossRules = LossRules {
+    comparison: |item| is_record_of(item, Product::Consul).then_some(Comparison::Value),
+    groups: |path| top_folder(path, FOLDER, GroupScope::Folder),
+    is_stream: false,
+};
 
 pub(super) fn path_of(key: &Key) -> Vec<u8> {
     [FOLDER.as_bytes(), &key.name].concat()

@@ -8,6 +8,7 @@ use toml::de::Error;
 
 use super::{DirectorySource, finding_kinds, links, troubles};
 use crate::patterns::Patterns;
+use crate::sources::loss::FILE_RULES;
 use crate::sources::{Kind, Opening, Said, Settings, Source, SourceConfig, SourceError, Table};
 
 /// A directory tree.
@@ -19,6 +20,7 @@ pub(crate) const KIND: Kind = Kind {
     telling: None,
     parts: None,
     identity: None,
+    loss: FILE_RULES,
     findings: finding_kinds::ALL,
 };
 

@@ -32,6 +32,7 @@ pub(crate) const KIND: Kind = Kind {
     telling: Some(&super::told::TELLING),
     parts: Some(namespaces),
     identity: Some(CLUSTER_ITEM),
+    loss: super::loss::RULES,
     findings: finding_kinds::ALL,
 };
 

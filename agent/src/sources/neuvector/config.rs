@@ -27,6 +27,7 @@ pub(crate) const KIND: Kind = Kind {
     telling: Some(&super::told::TELLING),
     parts: None,
     identity: None,
+    loss: super::items::LOSS_RULES,
     findings: finding_kinds::ALL,
 };
 

@@ -10,6 +10,7 @@ use zeroize::Zeroizing;
 
 use super::cluster::Route;
 use crate::archives::{ABOUT, attribute};
+use crate::sources::loss::{Comparison, GroupScope, LossRules, top_folder};
 use crate::sources::{
     End, Entry, FixedKey, Held, Listing, Place, ReadError, Reading, Source, SourceError, Trouble,
     Troubles, Version,
@@ -21,6 +22,18 @@ const API_KEY: &str = "api-key";
 const ADMIN_KEY: &str = "admin-key";
 /// The attribute of the root.
 const INSTALLATION: &str = "installation";
+
+/// Configuration keys count toward a mass loss, grouped by endpoint.
+pub(super) const LOSS_RULES: LossRules = LossRules {
+    comparison: |item| {
+        let key = key_of(item)?;
+        // NeuVector itself rewrites users at each login, and learned groups as workloads run.
+        let is_volatile = key.starts_with("user/") || key.contains("/nv.");
+        Some(if is_volatile { Comparison::Head } else { Comparison::Value })
+    },
+    groups: |path| top_folder(path, endpoint::PREFIX, GroupScope::Broad),
+    is_stream: false,
+};
 
 /// What the root of such a source tells, which is known without opening any content.
 #[derive(Clone, Default, Serialize, Deserialize)]

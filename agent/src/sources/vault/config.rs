@@ -22,6 +22,7 @@ pub(crate) const KIND: Kind = Kind {
     telling: Some(&super::told::TELLING),
     parts: None,
     identity: None,
+    loss: super::records::LOSS_RULES,
     findings: finding_kinds::ALL,
 };
 

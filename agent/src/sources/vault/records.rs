@@ -6,6 +6,17 @@ use bundle::Item;
 use proto_types::count;
 
 use crate::archives::{self, Record};
+use crate::sources::loss::{Comparison, GroupScope, LossRules, top_folder};
+
+/// Secrets count toward a mass loss, grouped by mount. A secret whose newest version is deleted counts as deleted.
+pub(super) const LOSS_RULES: LossRules = LossRules {
+    comparison: |item| {
+        let has_value = is_secret(item) && version_to_restore(item) == Restorable::Whole;
+        has_value.then_some(Comparison::Value)
+    },
+    groups: |path| top_folder(path, "", GroupScope::Broad),
+    is_stream: false,
+};
 
 /// What the record of a secret begins with, and of one whose engine keeps versions.
 const SECRET: &str = "secret";

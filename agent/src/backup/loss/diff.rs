@@ -1,0 +1,76 @@
+//! The difference between the items of two backups, and the sample of changed items whose content is compared. Pure.
+
+use std::cmp::Ordering;
+
+use bundle::{Item, ItemKey, Manifest};
+
+use crate::backup::emptied::census::find;
+use crate::sources::loss::Comparison;
+
+/// Number of changed items of one source and type whose content is compared per backup.
+const SAMPLE_MAX: usize = 32;
+
+/// What changed from one backup to a later one.
+#[derive(Debug, Default)]
+pub(crate) struct ItemDiff {
+    /// The old versions of items that are gone or have different content, sorted.
+    pub(super) old: Vec<Item>,
+    /// The items that are new, sorted.
+    pub(super) added: Vec<ItemKey>,
+}
+
+impl ItemDiff {
+    /// Compares two sorted lists. Items that are equal in both backups may be left out of both.
+    pub(crate) fn between<'a>(old: impl Iterator<Item = &'a Item>, new: &[Item]) -> Self {
+        let (mut diff, mut new) = (Self::default(), new.iter().peekable());
+        for old in old {
+            while let Some(added) = new.next_if(|new| new.key.cmp(&old.key) == Ordering::Less) {
+                diff.added.push(added.key.clone());
+            }
+            let same = new.next_if(|new| new.key == old.key);
+            if !same.is_some_and(|new| new.kind == old.kind && new.same_content(old)) {
+                diff.old.push(old.clone());
+            }
+        }
+        diff.added.extend(new.map(|added| added.key.clone()));
+        diff
+    }
+
+    /// Chooses evenly spaced items among the changed ones of a source that need a content comparison.
+    pub(super) fn samples<'a>(
+        &'a self,
+        source: &str,
+        comparison: fn(&Item) -> Option<Comparison>,
+        current: &'a Manifest,
+    ) -> Vec<Sample<'a>> {
+        let changed = self.old.iter().enumerate().filter(|(_, old)| old.key.source == source);
+        let changed = changed.filter_map(|(index, old)| {
+            let new = find(current, source, &old.key.path)?;
+            let comparison = comparison(new).and(comparison(old))?;
+            let needs_content = matches!(comparison, Comparison::Head | Comparison::Document(_));
+            needs_content.then_some((index, old, new, comparison))
+        });
+        let changed: Vec<_> = changed.collect();
+        // The first two parts of an object's path are its group and kind.
+        let object_type = |item: &'a Item, comparison| {
+            let parts = if matches!(comparison, Comparison::Head) { 0 } else { 2 };
+            item.key.path.split(|byte| *byte == b'/').take(parts)
+        };
+        let types = changed.chunk_by(|a, b| object_type(a.1, a.3).eq(object_type(b.1, b.3)));
+        let runs = types.flat_map(|of_type| of_type.chunks(of_type.len().div_ceil(SAMPLE_MAX)));
+        runs.map(|run| {
+            let (_, old, new, comparison) = run[run.len() / 2];
+            Sample { old, new, comparison, represents: run.iter().map(|it| it.0).collect() }
+        })
+        .collect()
+    }
+}
+
+/// One changed item, whose result also applies to its neighbors.
+pub(super) struct Sample<'a> {
+    pub(super) old: &'a Item,
+    pub(super) new: &'a Item,
+    pub(super) comparison: Comparison,
+    /// Indexes into [`ItemDiff::old`].
+    pub(super) represents: Vec<usize>,
+}

@@ -1,0 +1,281 @@
+use bundle::{BlobId, FileTime, Form, ItemKey, ItemKind, Location, Proof, Totals};
+use proto_types::{BundleId, Sequence};
+
+use super::*;
+use crate::sources::Kind;
+
+const DAY: u64 = 86_400_000;
+
+/// Paths with their content.
+type Content = BTreeMap<String, String>;
+
+/// Feeds daily backups of one source to a ledger.
+struct Source {
+    kind: &'static Kind,
+    config: LossDetectionConfig,
+    content: Content,
+    ledger: SourceLedger,
+    last: Manifest,
+    interval: u64,
+    now: u64,
+}
+
+fn manifest(sequence: u64, kind: &Kind, content: &Content) -> Manifest {
+    let item = |(path, text): (&String, &String)| Item {
+        key: ItemKey { source: "s".to_owned(), path: path.clone().into_bytes() },
+        kind: kind.items.as_ref().map_or(ItemKind::File, |items| items.kind),
+        mode: 0,
+        uid: 0,
+        gid: 0,
+        modified: FileTime::default(),
+        link_target: Vec::new(),
+        hard_link: None,
+        xattrs: Vec::new(),
+        size: text.len() as u64,
+        content: vec![Piece::Blob {
+            id: BlobId::from_bytes(*blake3::hash(text.as_bytes()).as_bytes()),
+            plain_len: 1,
+            location: Location::Key,
+        }],
+    };
+    Manifest {
+        sequence: Sequence::new(sequence),
+        key_bundle: BundleId::ZERO,
+        form: Form::Full,
+        items: content.iter().map(item).collect(),
+        totals: Totals::default(),
+        proofs: vec![Proof { source: "s".to_owned(), state: ProofState::Proved }],
+    }
+}
+
+fn numbered(pattern: &str, numbers: std::ops::Range<u32>) -> Vec<String> {
+    numbers.map(|number| pattern.replace('%', &format!("{number:02}"))).collect()
+}
+
+impl Source {
+    fn new(kind: &str, paths: &[String]) -> Self {
+        let kind = Kind::named(kind).unwrap();
+        let content = paths.iter().map(|path| (path.clone(), format!("was {path}"))).collect();
+        let (last, config, ledger) =
+            (manifest(1, kind, &content), Default::default(), Default::default());
+        Self { kind, config, content, ledger, last, interval: DAY, now: 0 }
+    }
+
+    fn files() -> Self {
+        Self::new("directory", &numbered("file-%.txt", 0..20))
+    }
+
+    fn delete(&mut self, paths: &[String]) -> &mut Self {
+        self.content.retain(|path, _| !paths.contains(path));
+        self
+    }
+
+    /// Content that starts with `noise` counts as corrupted, and with `other` as replaced.
+    fn write(&mut self, paths: &[String], text: &str) -> &mut Self {
+        self.content.extend(paths.iter().map(|path| (path.clone(), format!("{text} {path}"))));
+        self
+    }
+
+    /// Returns whether each incident is an overwrite, and its held backups.
+    fn backup(&mut self) -> Vec<(bool, Vec<u64>)> {
+        let from = self.last.sequence.get();
+        let current = manifest(from + 1, self.kind, &self.content);
+        let diff = ItemDiff::between(self.last.items.iter(), &current.items);
+        let mut damage = HashMap::new();
+        for sample in diff.samples("s", self.kind.loss.comparison, &current) {
+            let found = match &self.content[str::from_utf8(&sample.new.key.path).unwrap()] {
+                text if text.starts_with("noise") => Damage::Corrupted,
+                text if text.starts_with("other") => Damage::Replaced,
+                _ => continue,
+            };
+            damage.extend(sample.represents.iter().map(|index| (*index, found)));
+        }
+        self.now += self.interval;
+        self.ledger.record(&Step {
+            source: "s",
+            rules: &self.kind.loss,
+            identity: None,
+            config: &self.config,
+            hash_key: [0; 32],
+            from,
+            to: from + 1,
+            at_ms: self.now,
+            diff: &diff,
+            damage: &damage,
+            current: &current,
+        });
+        self.last = current;
+        let incidents = self.ledger.incidents.iter();
+        incidents.map(|it| (it.is_overwrite, it.backups.iter().copied().collect())).collect()
+    }
+}
+
+fn files(numbers: std::ops::Range<u32>) -> Vec<String> {
+    numbered("file-%.txt", numbers)
+}
+
+#[test]
+fn slow_loss_holds_only_the_complete_backup() {
+    for how in ["delete", "junk", "noise", "other"] {
+        let mut source = Source::files();
+        source.backup();
+        let mut found = Vec::new();
+        for day in 0..5 {
+            let paths = files(day * 4..day * 4 + 4);
+            match how {
+                "delete" => source.delete(&paths),
+                "junk" => {
+                    source.delete(&paths).write(&numbered("x%", day * 4..day * 4 + 4), "junk")
+                }
+                text => source.write(&paths, text),
+            };
+            found.push(source.backup());
+        }
+        let first = if how == "other" { 2 } else { 1 };
+        assert!(found[..first].iter().all(Vec::is_empty), "{how}: {found:?}");
+        let expected = [(["noise", "other"].contains(&how), vec![2])];
+        assert!(found[first..].iter().all(|it| *it == expected), "{how}: {found:?}");
+    }
+}
+
+#[test]
+fn sudden_loss_is_not_hidden_by_new_items() {
+    let all = files(0..20);
+    let locked = numbered("file-%.txt.locked", 0..20);
+    assert_eq!(Source::files().delete(&all).write(&locked, "new").backup(), [(true, vec![1])]);
+    assert_eq!(
+        Source::files().delete(&all).write(&files(20..40), "new").backup(),
+        [(false, vec![1])]
+    );
+    let mut source = Source::files();
+    assert_eq!(source.write(&numbered("junk%", 0..20), "new").backup(), []);
+    assert_eq!(source.delete(&all).backup(), [(false, vec![2])]);
+}
+
+#[test]
+fn earlier_ordinary_loss_does_not_move_the_held_backup() {
+    let mut source = Source::files();
+    source.delete(&files(0..1)).backup();
+    source.write(&files(1..9), "edited").backup();
+    assert_eq!(source.write(&files(1..20), "noise").backup(), [(true, vec![3])]);
+}
+
+#[test]
+fn second_loss_under_an_open_finding_holds_another_backup() {
+    let mut source = Source::files();
+    source.delete(&files(0..10)).backup();
+    source.write(&numbered("new-%", 0..20), "new").backup();
+    assert_eq!(source.delete(&numbered("new-%", 0..20)).backup(), [(false, vec![1, 3])]);
+}
+
+#[test]
+fn accepted_or_undone_loss_no_longer_counts() {
+    let mut source = Source::files();
+    source.delete(&files(0..8)).backup();
+    source.ledger.incidents.clear();
+    source.ledger.accept();
+    assert_eq!(source.delete(&files(8..10)).backup(), []);
+    assert_eq!(source.delete(&files(10..14)).backup(), [(false, vec![2])]);
+
+    let mut source = Source::files();
+    source.write(&files(0..20), "other").backup();
+    source.ledger.incidents.clear();
+    source.content = Source::files().content;
+    assert_eq!(source.backup(), []);
+}
+
+#[test]
+fn loss_threshold_and_window_are_configurable() {
+    let mut source = Source::files();
+    source.config.threshold_percent = 70;
+    assert_eq!(source.delete(&files(0..13)).backup(), []);
+    assert_eq!(source.delete(&files(13..14)).backup(), [(false, vec![1])]);
+
+    let mut source = Source::files();
+    source.interval = 15 * DAY;
+    for period in 0..3 {
+        assert_eq!(source.delete(&files(period * 4..period * 4 + 4)).backup(), []);
+    }
+}
+
+#[test]
+fn renames_and_rotation_are_no_loss() {
+    let mut source = Source::files();
+    source.content =
+        source.content.into_iter().map(|(path, it)| (format!("to/{path}"), it)).collect();
+    assert_eq!(source.backup(), []);
+
+    for (pattern, per_day) in [("app.log-202612%.gz", 8), ("dump-%.sql", 1), ("releases/%/app", 2)]
+    {
+        let mut source = Source::new("directory", &numbered(pattern, 0..8));
+        for start in (0..9).map(|day| day * per_day) {
+            source.delete(&numbered(pattern, start..start + per_day));
+            let found =
+                source.write(&numbered(pattern, start + 8..start + 8 + per_day), "new").backup();
+            assert_eq!(found, [], "{pattern}");
+        }
+    }
+
+    let logs = numbered("service%.log", 0..8);
+    let mut source =
+        Source::new("directory", &[logs.clone(), numbered("service%.log.1", 0..8)].concat());
+    source.write(&numbered("service%.log.1", 0..8), "rotated");
+    source.content.extend(logs.into_iter().map(|path| (path, String::new())));
+    assert_eq!(source.backup(), []);
+}
+
+fn cluster() -> Source {
+    let patterns =
+        ["core/Secret/shop/s%", "core/ConfigMap/shop/c%-5f7h9k2m4t", "core/Secret/bank/s%"];
+    let mut paths: Vec<String> = patterns.iter().flat_map(|it| numbered(it, 0..6)).collect();
+    paths.extend(numbered("apps/Deployment/other/d%", 0..80));
+    paths.extend(numbered("core/Secret/shop/sh.helm.release.v1.shop.v%", 0..10));
+    Source::new("kubernetes", &paths)
+}
+
+#[test]
+fn loss_of_a_namespace_or_kind_is_found() {
+    let shop = numbered("core/Secret/shop/s%", 0..6);
+    let secrets = [shop.clone(), numbered("core/Secret/bank/s%", 0..6)].concat();
+    assert_eq!(cluster().delete(&shop).backup(), [(false, vec![1])]);
+    assert_eq!(cluster().write(&secrets, "other").backup(), [(true, vec![1])]);
+    assert_eq!(cluster().delete(&numbered("apps/Deployment/other/d%", 0..10)).backup(), []);
+}
+
+#[test]
+fn helm_upgrade_and_rollout_are_no_loss() {
+    let mut source = cluster();
+    let all: Vec<String> = source.content.keys().cloned().collect();
+    assert_eq!(source.write(&all, "relabeled").backup(), []);
+    source.delete(&numbered("core/Secret/shop/sh.helm.release.v1.shop.v%", 0..10));
+    assert_eq!(
+        source.write(&numbered("core/ConfigMap/shop/c%-bb6d8c7gkm", 0..6), "new").backup(),
+        []
+    );
+    assert_eq!(source.delete(&numbered("core/ConfigMap/shop/c%-5f7h9k2m4t", 0..6)).backup(), []);
+}
+
+#[test]
+fn loss_in_command_output_shows_in_size_or_format() {
+    let dump = ["dump.sql".to_owned()];
+    let mut source = Source::new("command", &dump);
+    let mut rows =
+        |count: usize| source.write(&dump, &"one row of the table\n".repeat(count)).backup();
+    let found = [19, 20, 16, 12, 8, 4].map(&mut rows);
+    assert!(found[..4].iter().all(Vec::is_empty), "{found:?}");
+    assert!(found[4..].iter().all(|it| *it == [(false, vec![3])]), "{found:?}");
+
+    let mut source = Source::new("command", &dump);
+    assert_eq!(source.write(&dump, "other").backup(), []);
+    assert_eq!(source.write(&dump, "noise").backup(), [(true, vec![2])]);
+}
+
+#[test]
+fn loss_in_neuvector_is_found_per_endpoint() {
+    let (groups, users) =
+        (numbered("object/config/group/g%", 0..6), numbered("object/config/user/u%", 0..40));
+    let source = || Source::new("neuvector", &[groups.clone(), users.clone()].concat());
+    assert_eq!(source().write(&users, "logged in").backup(), []);
+    assert_eq!(source().write(&groups, "changed").backup(), [(true, vec![1])]);
+    assert_eq!(source().delete(&groups).backup(), [(false, vec![1])]);
+}

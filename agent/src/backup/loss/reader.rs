@@ -1,0 +1,179 @@
+//! Reads manifests and item content of the cluster's own backups from the coordinators. It takes no read lease: a
+//! backup that is pruned meanwhile is skipped.
+
+use std::sync::Arc;
+
+use bundle::{
+    BlobOpener, Expect, Item, KeyBundle, Keyring, Location, Manifest, OpenError, Piece, Secrets,
+};
+use bytes::Bytes;
+use proto::ApiError;
+use proto::v1;
+use proto::v1::catalog_client::CatalogClient;
+use proto_types::{BundleId, Code};
+use tokio::sync::OnceCell;
+use tonic::{Response, Status};
+use zeroize::Zeroizing;
+
+use crate::backup::previous::{Head, Shelf};
+use crate::backup::{BackupError, opening};
+
+/// Limit on the size of a manifest or key bundle, in case a coordinator keeps sending.
+const BUNDLE_BYTES_MAX: usize = 1 << 30;
+
+/// One backup of this cluster.
+pub(super) struct BackupReader<'a> {
+    shelf: &'a Shelf<'a>,
+    head: Head,
+    /// The newest keyring, which has the data keys in use and the earlier cluster keys.
+    newest: &'a Keyring,
+    /// The backup's own keys, fetched when first needed.
+    keys: OnceCell<(Arc<Keyring>, Secrets)>,
+}
+
+impl<'a> BackupReader<'a> {
+    pub(super) fn new(shelf: &'a Shelf<'a>, head: Head, newest: &'a Keyring) -> Self {
+        Self { shelf, head, newest, keys: OnceCell::new() }
+    }
+
+    pub(super) const fn head(&self) -> &Head {
+        &self.head
+    }
+
+    fn expect(&self, id: BundleId) -> Expect {
+        self.shelf.expect().with_id(id)
+    }
+
+    /// Reads a range of a bundle, or all of it if `length` is 0.
+    async fn fetch(&self, id: BundleId, offset: u64, length: u64) -> Result<Vec<u8>, ApiError> {
+        let bundle_id = Bytes::copy_from_slice(id.as_bytes());
+        let request = v1::ReadBundleRequest { bundle_id, offset, length };
+        let limit = usize::try_from(length).ok().filter(|it| *it > 0).unwrap_or(BUNDLE_BYTES_MAX);
+        let read = |channel| {
+            let request = request.clone();
+            async move {
+                let response = CatalogClient::new(channel).read_bundle(request).await;
+                let (metadata, mut stream, extensions) = response.map_err(no_retry)?.into_parts();
+                let mut bytes = Vec::new();
+                while let Some(message) = stream.message().await.map_err(no_retry)? {
+                    bytes.extend_from_slice(&message.data);
+                    if bytes.len() > limit {
+                        let error = ApiError::new(Code::TooLarge, "the response is too large");
+                        return Err(error.into());
+                    }
+                }
+                Ok(Response::from_parts(metadata, bytes, extensions))
+            }
+        };
+        self.shelf.client.call("reading an earlier backup", read).await
+    }
+
+    async fn keys(&self) -> Result<&(Arc<Keyring>, Secrets), BackupError> {
+        let open = || async move {
+            let Head { wraps, key_bundle, .. } = self.head;
+            let (bytes, expect) = (self.fetch(wraps, 0, 0).await?, self.expect(wraps));
+            let mut opened = self.shelf.home.store_secret().open_wraps(&bytes, &expect);
+            for (_, kek) in self.newest.keks() {
+                if matches!(opened, Err(OpenError::WrongKek(_))) {
+                    opened = bundle::open_wraps_with_kek(&bytes, kek, &expect);
+                }
+            }
+            let key = opened.map_err(opening("the keys of an earlier backup"))?.content_key;
+            let bytes = self.fetch(key_bundle, 0, 0).await?;
+            let KeyBundle { keyring, secrets, .. } =
+                bundle::open_key_bundle(&bytes, &key, &self.expect(key_bundle))
+                    .map_err(opening("the keys of an earlier backup"))?;
+            Ok::<_, BackupError>((Arc::new(keyring), secrets))
+        };
+        self.keys.get_or_try_init(open).await
+    }
+
+    /// The complete list of the backup's items.
+    pub(super) async fn manifest(&self) -> Result<Manifest, BackupError> {
+        let manifest = self.manifest_file(self.head.manifest).await?;
+        let base = manifest.form.base();
+        if base.is_zero() {
+            return Ok(manifest);
+        }
+        Ok(bundle::merge(base, self.manifest_file(base).await?, manifest)?)
+    }
+
+    async fn manifest_file(&self, id: BundleId) -> Result<Manifest, BackupError> {
+        let (keyring, expect) = (self.keys().await?.0.clone(), self.expect(id));
+        let bytes = self.fetch(id, 0, 0).await?;
+        let open = move || bundle::open_manifest(&bytes, &keyring, &expect);
+        let opened = self.shelf.client.env().blocking("decrypt a manifest", open).await?;
+        Ok(opened.map_err(opening("the manifest of an earlier backup"))?.manifest)
+    }
+
+    /// The pieces of an item's content that hold its first `length` bytes.
+    pub(super) async fn content(
+        &self,
+        item: &Item,
+        length: usize,
+    ) -> Result<Zeroizing<Vec<u8>>, BackupError> {
+        let failed = || opening("an item of an earlier backup");
+        let mut content = Zeroizing::new(Vec::new());
+        for piece in &item.content {
+            let missing = length.saturating_sub(content.len());
+            if missing == 0 {
+                break;
+            }
+            if let Some((bundle, blob)) = piece.config_blob() {
+                let record = self.fetch(bundle, blob.record_range().start, blob.record_len());
+                let record = record.await?;
+                let keyring = match self.newest.has_dek(&blob.dek) {
+                    true => self.newest,
+                    false => &self.keys().await?.0,
+                };
+                let mut opener = BlobOpener::new(keyring, self.shelf.fleet, self.shelf.cluster);
+                content.extend_from_slice(&opener.open(&record, &blob).map_err(failed())?);
+            } else if let Piece::Blob { id, location: Location::Key, .. } = piece {
+                let secret = self.keys().await?.1.get(id).ok_or(OpenError::MissingSecret(*id));
+                content.extend_from_slice(secret.map_err(failed())?);
+            } else {
+                let zeros = usize::try_from(piece.plain_len()).unwrap_or(missing).min(missing);
+                content.extend(std::iter::repeat_n(0, zeros));
+            }
+        }
+        Ok(content)
+    }
+}
+
+/// Turns a missing bundle into an error that the client does not retry.
+fn no_retry(status: Status) -> Status {
+    match ApiError::from(status.clone()) {
+        error if error.code() == Code::BundleNotFound => {
+            ApiError::new(Code::PointNotFound, error.to_string()).into()
+        }
+        _ => status,
+    }
+}
+
+/// Lists the cluster's backups, newest first, up to and including the first one for which `is_last` is true.
+pub(super) async fn list_backups(
+    shelf: &Shelf<'_>,
+    is_last: impl Fn(&v1::Point) -> bool,
+) -> Result<Vec<v1::Point>, ApiError> {
+    let cluster_name = shelf.cluster_name.to_owned();
+    let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
+    let mut all = Vec::new();
+    loop {
+        let listing = shelf.client.call("listing earlier backups", |channel| {
+            let request = request.clone();
+            async move { CatalogClient::new(channel).list_points(request).await }
+        });
+        let page = listing.await?;
+        for point in page.points {
+            let is_done = is_last(&point);
+            all.push(point);
+            if is_done {
+                return Ok(all);
+            }
+        }
+        if page.next_page_token.is_empty() {
+            return Ok(all);
+        }
+        request.page_token = page.next_page_token;
+    }
+}

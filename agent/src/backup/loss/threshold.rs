@@ -1,0 +1,128 @@
+//! Decides whether the lost items of a group are a mass loss, and which backups precede it. Pure.
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::LossDetectionConfig;
+use crate::sources::loss::{Damage, GroupScope};
+
+/// Percentage points added to the threshold for replaced values, broad groups and streams.
+const MOST_MARGIN: u64 = 20;
+/// Percentage points added to the threshold for narrow groups.
+const NEARLY_ALL_MARGIN: u64 = 50;
+/// Losses this shortly before a mass loss are taken for its beginning.
+const ONSET_MILLIS: u64 = 3_600_000;
+
+/// A group's scope and the hash of its name.
+pub(super) type GroupId = (GroupScope, u64);
+
+/// An item that was deleted or overwritten.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LostItem {
+    pub(super) name: u64,
+    pub(super) content: u64,
+    pub(super) groups: Vec<GroupId>,
+    pub(super) damage: Damage,
+    /// The first and the last backup that contain it.
+    pub(super) since: u64,
+    pub(super) last_good: u64,
+    pub(super) at_ms: u64,
+    /// Whether a finding covers it or a user accepted it, so that it no longer counts.
+    pub(super) is_settled: bool,
+}
+
+impl LostItem {
+    pub(super) fn is_in(&self, backup: u64) -> bool {
+        (self.since..=self.last_good).contains(&backup)
+    }
+}
+
+/// Counts how many items a backup contains, from the first and last backup of each.
+struct Lifetimes {
+    first: Vec<u64>,
+    last: Vec<u64>,
+}
+
+impl Lifetimes {
+    fn new(items: impl Iterator<Item = (u64, u64)>) -> Self {
+        let (mut first, mut last): (Vec<u64>, Vec<u64>) = items.unzip();
+        first.sort_unstable();
+        last.sort_unstable();
+        Self { first, last }
+    }
+
+    fn count(&self, backup: u64) -> u64 {
+        let begun = self.first.partition_point(|first| *first <= backup);
+        begun.saturating_sub(self.last.partition_point(|last| *last < backup)) as u64
+    }
+}
+
+fn reaches(lost: u64, total: u64, percent: u64) -> bool {
+    u128::from(lost) * 100 >= u128::from(total) * u128::from(percent.min(100))
+}
+
+/// Whether `lost` reaches the higher threshold, which applies to weaker evidence.
+pub(super) fn is_most(lost: u64, total: u64, config: &LossDetectionConfig) -> bool {
+    reaches(lost, total, config.threshold_percent + MOST_MARGIN)
+}
+
+/// Whether these losses could reach a threshold in a group of any size.
+pub(super) fn is_reachable(lost: &[&LostItem], config: &LossDetectionConfig) -> bool {
+    lost.len() as u64 >= config.min_items || lost.iter().any(|it| it.damage == Damage::Corrupted)
+}
+
+/// The backups to hold if a group has a mass loss; otherwise none. `intact` has the first backup of each remaining item.
+///
+/// Every backup that was followed by a loss is a possible baseline, and only its own items count. New items therefore
+/// cannot hide a loss. The newest baseline that reaches the threshold is held, and also an older one if the loss began
+/// before that.
+pub(super) fn backups_to_hold(
+    scope: GroupScope,
+    intact: &[u64],
+    lost: &[&LostItem],
+    config: &LossDetectionConfig,
+) -> Vec<u64> {
+    let lifetimes = |counts: fn(Damage) -> bool| {
+        let items = lost.iter().filter(|it| counts(it.damage));
+        Lifetimes::new(items.map(|it| (it.since, it.last_good)))
+    };
+    let all = lifetimes(|_| true);
+    let destroyed = lifetimes(|damage| damage != Damage::Replaced);
+    let corrupted = lifetimes(|damage| damage == Damage::Corrupted);
+    let intact = Lifetimes::new(intact.iter().map(|since| (*since, u64::MAX)));
+    let is_mass_loss = |backup: u64| {
+        let total = intact.count(backup) + all.count(backup);
+        let exceeds = |items: &Lifetimes, margin: u64| {
+            let count = items.count(backup);
+            count >= config.min_items && reaches(count, total, config.threshold_percent + margin)
+        };
+        // Corruption is unambiguous, so it also counts in a source that is smaller than the minimum.
+        let is_mostly_corrupted = || {
+            let count = corrupted.count(backup);
+            count * 2 > total && is_most(count, total, config)
+        };
+        match scope {
+            GroupScope::Source => {
+                exceeds(&destroyed, 0)
+                    || exceeds(&all, MOST_MARGIN)
+                    || total < 10 && is_mostly_corrupted()
+            }
+            GroupScope::Broad => exceeds(&all, MOST_MARGIN),
+            GroupScope::Narrow => exceeds(&all, NEARLY_ALL_MARGIN),
+            GroupScope::Folder => exceeds(&destroyed, NEARLY_ALL_MARGIN),
+        }
+    };
+    let Some(newest) =
+        lost.iter().filter(|it| is_mass_loss(it.last_good)).max_by_key(|it| it.last_good)
+    else {
+        return Vec::new();
+    };
+    let count = all.count(newest.last_good);
+    let is_earlier_start = |it: &&&LostItem| {
+        let more = all.count(it.last_good).saturating_sub(count);
+        let is_onset = newest.at_ms.saturating_sub(it.at_ms) <= ONSET_MILLIS;
+        it.last_good < newest.last_good && (more * 10 > count || more > 0 && is_onset)
+    };
+    let earlier = lost.iter().filter(is_earlier_start).map(|it| it.last_good);
+    let fullest = earlier.max_by_key(|backup| (all.count(*backup), *backup));
+    fullest.into_iter().chain([newest.last_good]).collect()
+}
