@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use jiff::Timestamp;
 use proto::identity::Role;
 use proto::v1;
 use proto_types::{BundleId, Code, LogIndex};
@@ -28,7 +29,7 @@ async fn fleet_with(s3: &S3) -> Fleet {
 }
 
 /// The same with more sections of their configs.
-async fn fleet_with_more(s3: &S3, more: &str) -> Fleet {
+pub(crate) async fn fleet_with_more(s3: &S3, more: &str) -> Fleet {
     let mut fleet = Fleet::prepare(Settings::default()).await;
     for id in tests::fleet::NODES {
         let section = format!("[bucket]\n{}{more}[limits]", s3.config("url", "bundles"));
@@ -50,6 +51,12 @@ pub(crate) async fn moved(fleet: &Fleet, what: &str, is_so: impl Fn(&Value) -> b
 
 pub(crate) fn is_settled(status: &Value, home: &str) -> bool {
     status["home"] == home && status["settled"] == true && status["objects_to_delete"] == 0
+}
+
+/// Returns whether a status or a backup is based on a bucket listing that began at or after `time`.
+pub(crate) fn is_seen_since(answer: &Value, time: Timestamp) -> bool {
+    let seen = answer["bucket_seen"].as_str().and_then(|text| text.parse::<Timestamp>().ok());
+    seen.is_some_and(|seen| seen.as_millisecond() >= time.as_millisecond())
 }
 
 /// Every bundle of these points, from every node that runs.
@@ -423,8 +430,7 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
     let source = fleet.scratch("source");
     std::fs::write(source.join("large"), noise(60_000, 1)).expect("written");
     let agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
-    let points = async || {
-        let list = fleet.admin_cli().json(&["backup", "list"]).await;
+    let facts = |list: Value| {
         let facts = list.as_array().expect("a list").iter().map(|point| {
             let seen = point["bucket_seen"].is_string();
             (
@@ -435,6 +441,14 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
             )
         });
         facts.collect::<Vec<_>>()
+    };
+    let list = async || fleet.admin_cli().json(&["backup", "list"]).await;
+    // While listings are slow, as on a loaded machine, coordinators answer from the previous listing and
+    // report its time. The first answer from a new listing must be correct.
+    let points = async || {
+        let asked = Timestamp::now();
+        let fresh = async || Some(list().await).filter(|list| is_seen_since(&list[0], asked));
+        facts(until("the bucket is listed again", fresh).await)
     };
     let (whole, lacks_one) = ((true, Some(0), true), (false, Some(1), true));
     let point = |sequence, (proved, absent, seen)| (Some(sequence), proved, absent, seen);
@@ -473,6 +487,8 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
     // Cut short, and written anew with as many bytes.
     let changes: [fn(&mut Vec<u8>); 2] = [|bytes| bytes.truncate(1000), |bytes| bytes[5000] ^= 1];
     for change in changes {
+        // An object that was put back has two names until the leader deletes the unused one.
+        moved(&fleet, "only needed objects are left", |s| is_settled(s, "bucket")).await;
         // What is written with as many bytes is told from what was seen before.
         assert_eq!(points().await, [point(2, whole), point(1, whole)]);
         let name = largest();
@@ -480,9 +496,10 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
         let mut changed = content.clone();
         change(&mut changed);
         s3.put(&name, &changed);
-        let status = fleet.admin_cli().json(&["fleet", "bundles", "status"]).await;
-        assert_eq!(status["bundles"].as_u64(), status["in_bucket"].as_u64().map(|n| n + 1));
-        assert!(status["bucket_seen"].is_string(), "{status}");
+        let changed_at = Timestamp::now();
+        let status = moved(&fleet, "listed again", |s| is_seen_since(s, changed_at)).await;
+        let in_bucket = status["in_bucket"].as_u64();
+        assert_eq!(status["bundles"].as_u64(), in_bucket.map(|n| n + 1), "{status}");
         s3.put(&name, &content);
         until_so("it is whole again", async || {
             points().await == [point(2, whole), point(1, whole)]
@@ -496,7 +513,10 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
     // Nobody can look: nothing is lost, and nothing is proved.
     s3.set(Mood::Down);
     let unseen = (false, Some(0), false);
-    assert_eq!(points().await, [point(2, unseen), point(1, unseen)]);
+    until_so("the listing fails", async || {
+        facts(list().await) == [point(2, unseen), point(1, unseen)]
+    })
+    .await;
     let shown =
         Cli::finish(fleet.admin_cli().command_for_people(&["backup", "list"])).await.success();
     assert!(shown.stdout.contains("unseen") && !shown.stdout.contains("proved"), "{shown:?}");

@@ -48,6 +48,8 @@ pub(crate) struct Look {
     at: Option<LogTime>,
     /// Objects that were changed and not read again yet.
     doubted: Arc<BTreeSet<BundleId>>,
+    /// The expected duration of a listing: the shorter of the last two. A single slow listing, such as one
+    /// that also repaired objects, must not cause the next caller to get an outdated result.
     took: Duration,
 }
 
@@ -126,6 +128,7 @@ pub(super) async fn keep(keeper: &Keeper) {
     let looks = &keeper.inner.looks;
     let clock = &keeper.inner.env.clock;
     let mut known = Inventory::new();
+    let mut previous_duration = None;
     loop {
         let (began_ms, at) = (clock.elapsed_millis(), clock.now());
         let state = keeper.inner.raft.local().state;
@@ -138,6 +141,9 @@ pub(super) async fn keep(keeper: &Keeper) {
         let took = Duration::from_millis(clock.elapsed_millis().saturating_sub(began_ms));
         let (look, rest) = match looked {
             Ok(doubted) => {
+                let previous = previous_duration.take();
+                previous_duration = is_used(&state).then_some(took);
+                let took = took.min(previous.unwrap_or(took));
                 let look = Look { began_ms, at: Some(at), doubted: Arc::new(doubted), took };
                 (look, took * REST_PER_WORK)
             }
