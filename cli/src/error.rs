@@ -144,6 +144,14 @@ impl CliError {
             Code::Internal if self.message.contains("(os error ") => Some(
                 "mend what the system refused (room on the disk, open files, rights), then try again",
             ),
+            Code::Unavailable if self.message.contains("[bucket]") => Some(
+                "check `url`, `endpoint`, `region` and `credentials` in the [bucket] section of every coordinator's \
+                 config, and that the object store is reachable: docs/buckets.md",
+            ),
+            Code::Unavailable if self.message.contains("[snapshots]") => Some(
+                "check `to`, `endpoint`, `region` and `credentials` in the [snapshots] section of the config, and \
+                 that the object store is reachable: docs/buckets.md",
+            ),
             code => usual_remedy(code),
         });
         let shown = match format {

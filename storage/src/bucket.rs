@@ -373,6 +373,17 @@ impl Bucket {
         Ok(listed)
     }
 
+    /// Checks that the prefix can be listed, by requesting the first page. A wrong endpoint can accept reads
+    /// and writes and fail only here.
+    ///
+    /// # Errors
+    /// When the store rejects the listing.
+    pub fn check_listable(&self) -> Result<(), BucketError> {
+        let mut listing = self.store().list(Some(&self.prefix));
+        let first = self.waits.block_on(listing.try_next());
+        first.map(drop).map_err(|error| self.failed(Action::List, "", error))
+    }
+
     /// Shows every object to `each`, a page of them at a time: its name, its length, and a number that changes when it
     /// is written with other bytes. Some stores change it with the same bytes, too.
     ///

@@ -10,6 +10,7 @@ mod audit;
 mod authority;
 mod bucket;
 mod bucket_apart;
+mod bucket_listing;
 mod bucket_providers;
 mod bundles;
 mod canary;

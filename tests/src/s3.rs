@@ -149,6 +149,15 @@ impl S3 {
         self.other.as_ref().expect("a MinIO").client(arguments)
     }
 
+    /// Returns the URL of MinIO's web console.
+    ///
+    /// # Panics
+    /// When the server is not a MinIO.
+    #[must_use]
+    pub fn minio_console(&self) -> String {
+        format!("http://{}", self.other.as_ref().expect("a MinIO").console_address())
+    }
+
     /// The settings of a config section, without its header; `key` is `url` or `to`.
     #[must_use]
     pub fn config(&self, key: &str, prefix: &str) -> String {

@@ -232,7 +232,14 @@ impl Keeper {
         let this = self.inner.this;
         let (mut unreachable, mut differs) = (None, None);
         if need.is_some() {
-            match self.bucket_strangers(false).await {
+            let reached = async {
+                let strangers = self.bucket_strangers(false).await?;
+                let listing = self.blocking("list-bucket", |inner| {
+                    marker::require_listable(inner.objects(LogIndex::new(0))?.bucket())
+                });
+                listing.await.map(|()| strangers)
+            };
+            match reached.await {
                 Ok(strangers) if strangers.is_empty() => {}
                 Ok(strangers) => differs = Some(self.told_apart(&strangers)),
                 Err(error) => {

@@ -44,7 +44,13 @@ pub(super) fn find(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
 
 /// Finds out whether a bucket may be marked as this fleet's.
 pub(super) fn require_free(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
+    require_listable(bucket)?;
     read(bucket)?.map_or(Ok(()), |found| check(bucket, &found, fleet))
+}
+
+/// Refuses a bucket that cannot be listed, because backups in it could never be checked.
+pub(super) fn require_listable(bucket: &Bucket) -> Result<(), ApiError> {
+    bucket.check_listable().map_err(|error| failed(&error))
 }
 
 /// Marks a bucket as this fleet's, or finds out whose it is.

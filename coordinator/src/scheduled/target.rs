@@ -57,7 +57,7 @@ pub(super) fn io_error<'a>(
 }
 
 fn bucket_error(error: BucketError) -> ApiError {
-    ApiError::new(error.code(), chain(&error))
+    ApiError::new(error.code(), format!("{}; look at [snapshots]", chain(&error)))
 }
 
 fn file_error(error: SnapshotFileError) -> ApiError {
@@ -94,7 +94,11 @@ impl Target {
         let begun = Begun { meta_bytes, parts };
         let (bytes, sha256) = match self {
             Self::Directory(directory) => save_to_directory(directory, &name, begun),
-            Self::Bucket(bucket) => save_to_bucket(bucket, &name, bytes_max, begun),
+            Self::Bucket(bucket) => {
+                // Without a listing, `snapshot fetch` could not find it and old snapshots are never pruned.
+                bucket.check_listable().map_err(bucket_error)?;
+                save_to_bucket(bucket, &name, bytes_max, begun)
+            }
         }?;
         Ok(Saved { name, index: meta.index, term: meta.term, bytes, sha256 })
     }

@@ -133,14 +133,30 @@ pub(super) fn reason(error: &object_store::Error) -> String {
         format!("{}{rest}", kept.replace(['\n', '\r'], " "))
     };
     let mut said = error.to_string();
-    let mut text = cut(&said);
+    let mut text = cut(&without_xml(&said));
     for cause in causes(error).map(ToString::to_string) {
         if !said.contains(&cause) {
-            text = format!("{text}: {}", cut(&cause));
+            text = format!("{text}: {}", cut(&without_xml(&cause)));
             said.push_str(&cause);
         }
     }
     text
+}
+
+/// Replaces the XML error document at the end of `text` with its code and message.
+fn without_xml(text: &str) -> String {
+    let Some(start) = text.find("<?xml").or_else(|| text.find("<Error>")) else {
+        return text.to_owned();
+    };
+    let (before, document) = text.split_at(start);
+    let element = |name: &str| {
+        let (_, rest) = document.split_once(&format!("<{name}>"))?;
+        Some(rest.split_once(&format!("</{name}>"))?.0)
+    };
+    let Some(code) = element("Code") else { return text.to_owned() };
+    let message = element("Message").map(|message| format!(": {message}")).unwrap_or_default();
+    let quotes = ["&#39;", "&#34;", "&apos;", "&quot;"];
+    quotes.iter().fold(format!("{before}{code}{message}"), |text, quote| text.replace(quote, "'"))
 }
 
 /// The library has kinds for some refusals only: of lists and deletions it keeps the words alone.
@@ -158,6 +174,23 @@ fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option
     }
     if has(&["RequestTimeTooSkewed"]) {
         return Some("this machine's clock is too far from the store's: set it".into());
+    }
+    if has(&["must be made to API port"]) {
+        return Some("`endpoint` has the port of the web console: use the S3 API port".into());
+    }
+    if has(&["AuthorizationHeaderMalformed", "PermanentRedirect", "incorrectly configured region"])
+    {
+        return Some("`region` is missing or wrong: set it to the bucket's region".into());
+    }
+    if has(&["NoSuchBucket", "ContainerNotFound"]) {
+        let advice = "the bucket does not exist: create it or correct its name, and check that \
+                      `endpoint` has no path";
+        return Some(advice.into());
+    }
+    if action == Action::List && has(&["404 Not Found"]) {
+        let advice = "the store has no bucket at this address: remove any path, such as the \
+                      bucket's name, from `endpoint`";
+        return Some(advice.into());
     }
     if has(&["403 Forbidden", "AccessDenied"]) {
         return action.right(scheme).map(|right| format!("the account needs {right} there"));

@@ -174,7 +174,8 @@ impl Bucket {
         let mut without_checksums: Option<Arc<dyn ObjectStore>> = None;
         let (store, prefix): (Arc<dyn ObjectStore>, &str) = match scheme {
             Scheme::S3 => {
-                let mut builder = AmazonS3Builder::new();
+                // Objects are deleted one at a time, and some S3-compatible stores lack DeleteObjects.
+                let mut builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
                 for (key, value) in settings.known::<AmazonS3ConfigKey>() {
                     builder = builder.with_config(key, value);
                 }

@@ -25,6 +25,7 @@ pub fn program() -> Result<PathBuf, String> {
 /// The process; ends when it is dropped.
 pub(super) struct Minio {
     port: Port,
+    console: Port,
     process: Child,
     client: PathBuf,
     /// For the client's files.
@@ -34,23 +35,23 @@ pub(super) struct Minio {
 impl Minio {
     /// Starts it below a directory, with one bucket: that has Object Lock, and keeps every version for a day.
     pub(super) fn start(program: &Path, directory: &Path) -> Self {
-        let port = Port::reserve();
+        let (port, console) = (Port::reserve(), Port::reserve());
         let mut command = peers::tied(program);
         command
             .args(["server", "--quiet", "--address", &port.address(), "--certs-dir"])
             .args([directory.join("certs"), directory.join("minio")])
+            .args(["--console-address", &console.address()])
             .env("HOME", directory)
             .env("MINIO_ROOT_USER", ACCESS)
             .env("MINIO_ROOT_PASSWORD", SECRET)
             .env("MINIO_SITE_REGION", REGION)
-            .env("MINIO_BROWSER", "off")
             .env("MINIO_UPDATE", "off")
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         let process = command.spawn().expect("MinIO can be started");
         let client = program.with_file_name("mc");
-        let minio = Self { port, process, client, directory: directory.join("mc") };
+        let minio = Self { port, console, process, client, directory: directory.join("mc") };
         let begun = Instant::now();
         while !minio.is_ready() {
             assert!(begun.elapsed() < START_MAX, "MinIO does not answer");
@@ -65,6 +66,11 @@ impl Minio {
     /// `host:port`.
     pub(super) fn address(&self) -> String {
         self.port.address()
+    }
+
+    /// `host:port` of the web console.
+    pub(super) fn console_address(&self) -> String {
+        self.console.address()
     }
 
     /// Runs its client, to which the server is `store`, and gives what that prints.

@@ -63,6 +63,8 @@ pub struct Rules {
     pub wants_checksums: bool,
     /// A store that speaks S3 and refuses the headers of checksums.
     pub knows_no_checksums: bool,
+    /// Rejects `DeleteObjects`, as Alibaba OSS and Google's S3 interface do.
+    pub lacks_bulk_delete: bool,
     /// Longer objects are not copied within the store.
     pub copy_bytes_max: Option<u64>,
     /// The highest number of a part.
@@ -167,6 +169,8 @@ impl Ruled {
             bad("InvalidRequest", "Content-MD5 OR x-amz-checksum- HTTP header is required")
         } else if rules.knows_no_checksums && is_write && has_checksum {
             bad("InvalidArgument", "Unsupported header 'x-amz-checksum-sha256' received")
+        } else if rules.lacks_bulk_delete && parameter(request, "delete").is_some() {
+            bad("NotImplemented", "A header or query you provided is not implemented")
         } else if exceeds(part, rules.parts_max) {
             bad("InvalidArgument", "Part number is out of range")
         } else if exceeds(copied, rules.copy_bytes_max) {
