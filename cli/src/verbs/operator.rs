@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use agent::shown::{self, plain};
 use clap::{Args, Subcommand, ValueEnum};
+use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto_types::Code;
 use serde::Serialize;
@@ -167,18 +168,29 @@ struct RevokedView {
 
 async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    if !arguments.unlisted {
-        require_known(&enrol_tokens::list(&client, false).await?, &arguments.name)?;
+    if !arguments.unlisted
+        && let Err(unknown) =
+            require_known(&enrol_tokens::list(&client, false).await?, &arguments.name)
+        && !is_in_audit_log(&client, &arguments.name).await?
+    {
+        return Err(unknown);
     }
     let was_known = enrol_tokens::revoke(&client, "", &arguments.name).await?;
     let view = RevokedView { operator: arguments.name, revoked: true, was_known };
     context.screen.show(&view, |view| {
-        let note = match arguments.unlisted && !view.was_known {
-            true => "note         the fleet had recorded no certificate of that name\n",
-            false => "",
+        let note = match view.was_known {
+            true => "",
+            false => "note         the fleet had recorded no certificate of that name\n",
         };
         format!("revoked      what operator {} has\n{note}", plain(&view.operator))
     })
+}
+
+/// Returns whether a user of this name appears in the audit log. This identifies users whose certificate
+/// was never recorded, such as the first admin of a fleet that release 47aa29c initialized.
+async fn is_in_audit_log(client: &FleetClient, name: &str) -> Result<bool> {
+    let request = v1::ListActsRequest { actor: format!("operator {name}"), ..Default::default() };
+    Ok(!super::audit::pages(client, request, 1).await?.is_empty())
 }
 
 /// Refuses a name of which nobody is enrolled or invited: whoever mistyped it would leave in whom they meant.
@@ -193,8 +205,8 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
     let alike = agent::meant(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
     let words = format!("there is no operator {name:?}: nobody was revoked");
     Err(CliError::new(Code::NothingMatches, words).with_remedy(format!(
-        "{}`strongroom operator list` shows those there are; a certificate that the fleet never recorded, as of \
-         the first admin of a fleet that an older strongroom founded, is revoked with --unlisted",
+        "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \
+         in the audit log, pass --unlisted",
         alike.unwrap_or_default()
     )))
 }
