@@ -16,8 +16,8 @@ mod writer;
 
 use std::collections::BTreeSet;
 
-use coordinator_core::{State, limits};
-use proto_types::{ByteCount, Code, FleetId, Sha256};
+use coordinator_core::{RETENTION_LEVEL, State, limits};
+use proto_types::{ByteCount, Code, FleetId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use audit::entry_name as audit_entry_name;
@@ -37,8 +37,9 @@ pub(crate) const BUNDLES: &str = "bundles/";
 pub(crate) const AUDIT: &str = "audit/";
 const FORMAT: &str = "strongroom snapshot";
 /// Version 2 has no segments of the audit log, and up to 3 a file with bundles has every one. The oldest is
-/// written that can say it: older programs read that too.
-const VERSION: u32 = 4;
+/// written that can say it: older programs read that too. Version 5 adds the feature level of the state.
+const VERSION: u32 = 5;
+const VERSION_WITHOUT_LEVEL: u32 = 4;
 const VERSION_WITH_ALL_BUNDLES: u32 = 3;
 const VERSION_WITHOUT_AUDIT: u32 = 2;
 
@@ -48,6 +49,9 @@ const VERSION_WITHOUT_AUDIT: u32 = 2;
 pub struct Meta {
     format: String,
     version: u32,
+    /// The feature level that a reader must support; absent before version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    level: Option<u16>,
     /// The fleet.
     pub fleet: FleetId,
     /// Its name.
@@ -81,15 +85,16 @@ impl Meta {
     ) -> Option<Self> {
         let fleet = state.fleet()?;
         let version = if includes_bundles && state.bundles().any(|(_, row)| row.is_nowhere()) {
-            VERSION
+            VERSION_WITHOUT_LEVEL
         } else if state.audit().base().number > 0 {
             VERSION_WITH_ALL_BUNDLES
         } else {
             VERSION_WITHOUT_AUDIT
         };
-        Some(Self {
+        let meta = Self {
             format: FORMAT.to_owned(),
             version,
+            level: None,
             fleet: fleet.id,
             fleet_name: fleet.name.clone(),
             leader,
@@ -100,7 +105,14 @@ impl Meta {
             includes_bundles,
             program: env!("CARGO_PKG_VERSION").to_owned(),
             nodes,
-        })
+        };
+        // Release 06320ed reads states up to this level, but not version 5.
+        Some(if state.level() > RETENTION_LEVEL { meta.with_level(state.level()) } else { meta })
+    }
+
+    /// Records the state's feature level, so that older readers report a version error instead of damage.
+    pub(crate) fn with_level(self, level: Level) -> Self {
+        Self { version: VERSION, level: Some(level.get()), ..self }
     }
 }
 
@@ -159,6 +171,16 @@ pub enum SnapshotFileError {
         /// Its version.
         found: u32,
     },
+    /// The state has a feature level that this version does not support.
+    #[error(
+        "the snapshot needs feature level {found}, and this strongroom supports up to level {}: use a newer \
+         strongroom",
+        Level::NEWEST
+    )]
+    Level {
+        /// The level of the state.
+        found: u16,
+    },
     /// It is as it was saved, and its state has what only a newer program knows.
     #[error("the snapshot is whole, and of a newer program: {0}")]
     Newer(#[source] coordinator_core::codec::DecodeError),
@@ -213,7 +235,7 @@ impl SnapshotFileError {
                 Code::NoSpace
             }
             Self::Io { .. } => Code::LocalIo,
-            Self::Version { .. } | Self::Newer(_) => Code::UnsupportedVersion,
+            Self::Version { .. } | Self::Level { .. } | Self::Newer(_) => Code::UnsupportedVersion,
             Self::TooLarge { .. } => Code::TooLarge,
             Self::NotASnapshot { .. } | Self::CutShort | Self::Unsealed | Self::Damaged { .. } => {
                 Code::Damaged

@@ -145,7 +145,11 @@ async fn schedule_saves_while_others_take_every_stream_there_is() {
     harbour.backup(&fleet.address(1), &contents).await;
     let leader = fleet.address(fleet.leader().await);
     let operator = fleet.operator(Role::Operator);
-    let request = v1::SaveSnapshotRequest { include_bundles: true, from_leader: false };
+    let request = v1::SaveSnapshotRequest {
+        include_bundles: true,
+        from_leader: false,
+        level_max: proto_types::Level::NEWEST.get().into(),
+    };
     let mut held = Vec::new();
     let refused = loop {
         match operator.fleet(&leader).save_snapshot(request).await.answer() {

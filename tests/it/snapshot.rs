@@ -226,7 +226,11 @@ async fn invariant_b2_bundles_stay_while_a_snapshot_reads_them() {
     assert_eq!(agent.backup().await, 1);
     let leader = fleet.leader().await;
     let operator = fleet.operator(Role::Operator);
-    let request = v1::SaveSnapshotRequest { include_bundles: true, from_leader: false };
+    let request = v1::SaveSnapshotRequest {
+        include_bundles: true,
+        from_leader: false,
+        level_max: proto_types::Level::NEWEST.get().into(),
+    };
     let stream = operator.fleet(&fleet.address(leader)).save_snapshot(request).await.answer();
     let mut stream = stream.expect("a stream");
     assert!(stream.message().await.expect("an answer").is_some(), "the state is taken");

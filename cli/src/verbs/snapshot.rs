@@ -320,7 +320,8 @@ impl Incoming {
 async fn begin(arguments: &SaveArgs, client: &Client) -> Result<Incoming> {
     let ask = async |from_leader: bool| {
         let include_bundles = arguments.include_bundles;
-        let request = v1::SaveSnapshotRequest { include_bundles, from_leader };
+        let level_max = proto_types::Level::NEWEST.get().into();
+        let request = v1::SaveSnapshotRequest { include_bundles, from_leader, level_max };
         client
             .call("saving a snapshot", |channel| async move {
                 FleetClient::new(channel).save_snapshot(request).await

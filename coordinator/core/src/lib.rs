@@ -16,6 +16,7 @@ pub mod codec;
 mod command;
 mod commit;
 mod delayed;
+mod downgrade;
 mod dropped;
 mod enrolment;
 mod erasure;
@@ -67,6 +68,7 @@ pub use command::{
 pub use delayed::{
     ActDelay, DecideAct, DelayedAct, DelayedRow, PerformAct, RequestAct, SetActDelay,
 };
+pub use downgrade::FIRST_RELEASE_LEVEL;
 pub use dropped::{BundlePrefix, Dropped};
 pub use enrolment::{
     CreateEnrolToken, DecideEnrolment, EnrolGrant, EnrolToken, Enrolled, Enrolment, PartyId,

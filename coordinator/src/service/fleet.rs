@@ -272,7 +272,7 @@ impl Fleet for FleetService {
             let include_bundles = request.get_ref().include_bundles;
             let what = if include_bundles { "state and bundles" } else { "state" };
             self.0.record_act("save-snapshot", Subject::text(what)).await?;
-            self.0.save_snapshot(include_bundles).await
+            self.0.save_snapshot(*request.get_ref()).await
         };
         self.0.answer("SaveSnapshot", work).await
     }

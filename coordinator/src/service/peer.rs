@@ -201,7 +201,7 @@ impl Peer for PeerService {
         request: Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         self.member(&request)?;
-        let stream = self.0.save_snapshot_here(request.get_ref().include_bundles)?;
+        let stream = self.0.save_snapshot_here(*request.get_ref())?;
         Ok(Response::new(stream))
     }
 

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordinator_core::finding_kinds::STATE_LARGE;
-use coordinator_core::{Command, Outcome, SealSnapshot, State, Topic, codec, limits};
+use coordinator_core::{
+    Command, FIRST_RELEASE_LEVEL, Outcome, SealSnapshot, State, Topic, codec, limits,
+};
 use futures::StreamExt;
 use proto::{ApiError, v1};
-use proto_types::{ByteCount, Code, Sha256};
+use proto_types::{ByteCount, Code, Level, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
@@ -58,18 +60,18 @@ impl Shared {
 
     pub(super) async fn save_snapshot(
         &self,
-        include_bundles: bool,
+        request: v1::SaveSnapshotRequest,
     ) -> Result<ReceiverStreamOf<v1::SnapshotPart>, ApiError> {
         let leader = self.raft.status().leader.ok_or_else(|| {
             ApiError::new(Code::Unavailable, "the fleet has no leader at the moment; ask again")
         })?;
         if leader == self.config.node_id {
-            return self.save_snapshot_here(include_bundles);
+            return self.save_snapshot_here(request);
         }
         let mut peer = self.peers.for_bundles(leader).ok_or_else(|| {
             ApiError::new(Code::Unavailable, format!("the leader, node {leader}, is not known yet"))
         })?;
-        let request = v1::SaveSnapshotRequest { include_bundles, from_leader: false };
+        let request = v1::SaveSnapshotRequest { from_leader: false, ..request };
         let mut source = peer.save_snapshot(request).await?.into_inner();
         let (sender, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
         self.env.spawn.task(
@@ -88,7 +90,7 @@ impl Shared {
     /// On the leader, for whoever asks; refused in the stream's first message by any other node.
     pub(crate) fn save_snapshot_here(
         &self,
-        include_bundles: bool,
+        request: v1::SaveSnapshotRequest,
     ) -> Result<ReceiverStreamOf<v1::SnapshotPart>, ApiError> {
         let slot = self.snapshots_out.clone().try_acquire_owned().map_err(|_| {
             ApiError::new(
@@ -96,7 +98,7 @@ impl Shared {
                 "other snapshots are being saved through this coordinator; ask again later",
             )
         })?;
-        Ok(self.begin_snapshot(include_bundles, Some(slot)))
+        Ok(self.begin_snapshot(request, Some(slot)))
     }
 
     /// The same for the schedule, which saves one at a time: that one is never refused because others
@@ -105,12 +107,14 @@ impl Shared {
         &self,
         include_bundles: bool,
     ) -> ReceiverStreamOf<v1::SnapshotPart> {
-        self.begin_snapshot(include_bundles, None)
+        let level_max = Level::NEWEST.get().into();
+        let request = v1::SaveSnapshotRequest { include_bundles, from_leader: false, level_max };
+        self.begin_snapshot(request, None)
     }
 
     fn begin_snapshot(
         &self,
-        include_bundles: bool,
+        request: v1::SaveSnapshotRequest,
         slot: Option<OwnedSemaphorePermit>,
     ) -> ReceiverStreamOf<v1::SnapshotPart> {
         let (sender, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
@@ -119,7 +123,7 @@ impl Shared {
             "save-snapshot",
             Box::pin(async move {
                 let _slot = slot;
-                if let Err(error) = shared.stream_snapshot(include_bundles, &sender).await {
+                if let Err(error) = shared.stream_snapshot(request, &sender).await {
                     tracing::warn!(event = "snapshot_not_saved", %error, "a snapshot failed");
                     // Who does not read any more needs no reason.
                     let telling = sender.send(Err(error.into()));
@@ -130,11 +134,22 @@ impl Shared {
         ReceiverStreamOf::new(receiver)
     }
 
-    async fn stream_snapshot(&self, include_bundles: bool, out: &Out) -> Result<(), ApiError> {
+    async fn stream_snapshot(
+        &self,
+        request: v1::SaveSnapshotRequest,
+        out: &Out,
+    ) -> Result<(), ApiError> {
+        let include_bundles = request.include_bundles;
         // Before the state is taken, which says what is read.
         let _all_stay = if include_bundles { Some(self.raft.keep_bundles().await?) } else { None };
         let (leadership, view) = self.raft.confirm().await?;
-        let state = view.state;
+        // Releases 47aa29c and 06320ed do not send their level and cannot be told apart.
+        let readable = request.level_max.max(FIRST_RELEASE_LEVEL.get().into());
+        let is_readable = |state: &State| u32::from(state.level().get()) <= readable;
+        let state = match is_readable(&view.state) {
+            true => view.state.clone(),
+            false => view.state.downgraded().map_or_else(|| view.state.clone(), Arc::new),
+        };
         let node = self.config.node_id.get();
         let meta = Meta::new(
             &state,
@@ -144,6 +159,7 @@ impl Shared {
             view.members.keys().map(|node| node.get()).collect(),
         );
         let meta = meta.ok_or_else(|| super::vanished("fleet"))?;
+        let meta = if is_readable(&state) { meta } else { meta.with_level(state.level()) };
         let meta = serde_json::to_vec_pretty(&meta)
             .map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         let mut sending = Sending { out, sums: Sums::default() };
@@ -151,7 +167,7 @@ impl Shared {
         sending.hashed(META, meta.into(), &sha256).await?;
         let encoded = sending.while_waiting(self.encode(state.clone())).await??;
         let bytes: u64 = encoded.iter().map(|piece| piece.len() as u64).sum();
-        self.tell_of_size(&state, bytes).await?;
+        self.tell_of_size(&view.state, bytes).await?;
         require_restorable(bytes)
             .map_err(|error| ApiError::new(error.code(), error.to_string()))?;
         sending.pieces(STATE, encoded).await?;

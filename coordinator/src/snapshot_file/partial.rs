@@ -235,6 +235,7 @@ fn meta_of(state: &State, seal: Option<&Seal>, includes_bundles: bool) -> Option
     Some(Meta {
         format: FORMAT.to_owned(),
         version: VERSION_WITHOUT_AUDIT,
+        level: None,
         fleet: fleet.id,
         fleet_name: fleet.name.clone(),
         leader,

@@ -6,7 +6,7 @@ use std::io::{self, BufReader, Read};
 use std::thread::JoinHandle;
 
 use coordinator_core::{AuditHead, State, codec};
-use proto_types::{BundleId, Sha256};
+use proto_types::{BundleId, Level, Sha256};
 use serde::{Deserialize, Serialize};
 
 use super::audit::{AuditFound, Follow, SEGMENT_BYTES_MAX};
@@ -412,6 +412,7 @@ impl Check {
 struct Head {
     format: String,
     version: u32,
+    level: Option<u16>,
 }
 
 pub(super) fn read_meta(text: &[u8]) -> Result<Meta, SnapshotFileError> {
@@ -423,6 +424,10 @@ pub(super) fn read_meta(text: &[u8]) -> Result<Meta, SnapshotFileError> {
     }
     if !(VERSION_WITHOUT_AUDIT..=VERSION).contains(&head.version) {
         return Err(SnapshotFileError::Version { found: head.version });
+    }
+    // Checked before the state is decoded: a newer level may change what existing rows mean.
+    if let Some(found) = head.level.filter(|level| *level > Level::NEWEST.get()) {
+        return Err(SnapshotFileError::Level { found });
     }
     serde_json::from_slice(text).map_err(|error| damaged(META, format!("cannot be read: {error}")))
 }

@@ -249,7 +249,7 @@ fn snapshot_file_holds_what_it_says_and_nothing_else() {
     let mut made = Made::good();
     made.entries[0].1 = serde_json::to_vec(&other).unwrap();
     assert!(refused(&Made::of(made.entries)).to_string().contains("another fleet"));
-    for (version, said) in [(1, "no released strongroom wrote that"), (5, "use a newer")] {
+    for (version, said) in [(1, "no released strongroom wrote that"), (6, "use a newer")] {
         let mut other = serde_json::to_value(meta()).unwrap();
         other["version"] = version.into();
         let mut made = Made::good();
@@ -260,6 +260,15 @@ fn snapshot_file_holds_what_it_says_and_nothing_else() {
     }
     let text = inspect(&b"# some other file, long enough to look at"[..]).unwrap_err().to_string();
     assert!(!text.is_empty());
+}
+
+#[test]
+fn snapshot_of_a_future_level_is_a_version_error() {
+    let future = proto_types::Level::new(proto_types::Level::NEWEST.get() + 1);
+    let mut made = Made::good();
+    made.entries[0].1 = serde_json::to_vec(&meta().with_level(future)).unwrap();
+    made.entries[1].1 = b"a state that today's decoder would call damaged".to_vec();
+    assert_eq!(refused(&Made::of(made.entries)).code(), Code::UnsupportedVersion);
 }
 
 /// Made by hand from `docs/formats-snapshot.md`, so that the page is right too; only added to.

@@ -16,7 +16,11 @@ const SILENCE: Duration = Duration::from_secs(20);
 /// Saves a snapshot; gives its state. One without its seal is none.
 pub async fn save(client: &FleetClient) -> Result<State, ApiError> {
     let (channel, _) = client.channel();
-    let request = v1::SaveSnapshotRequest { include_bundles: false, from_leader: false };
+    let request = v1::SaveSnapshotRequest {
+        include_bundles: false,
+        from_leader: false,
+        level_max: proto_types::Level::NEWEST.get().into(),
+    };
     let silent = |_| ApiError::new(Code::DeadlineExceeded, "the snapshot did not go on");
     let asking = async { FleetService::new(channel).save_snapshot(request).await };
     let answer = tokio::time::timeout(SILENCE, asking).await.map_err(silent)?;
