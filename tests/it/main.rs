@@ -18,6 +18,8 @@ mod changes;
 mod changes_sources;
 mod choosing;
 mod compatibility;
+mod compatibility_cli;
+mod compatibility_skew;
 mod connections;
 mod consul;
 mod containers;
