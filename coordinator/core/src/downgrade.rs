@@ -1,12 +1,13 @@
 //! Converts the state to the feature level of the first release, so that older CLIs can save snapshots.
 //!
-//! When you add a row or a field above that level, handle it here: return `None` if a restore needs it,
-//! or clear it if the coordinators can recompute it.
+//! When you add a field to an existing row, handle it here: return `None` if a restore needs it, or clear
+//! it otherwise. A new table prevents the conversion while it has content, unless you clear it here.
 
-use proto_types::Level;
+use std::sync::Arc;
 
-use crate::retention::Retention;
-use crate::rows::Session;
+use proto_types::{Level, Sequence};
+
+use crate::rows::{Cluster, Session};
 use crate::state::State;
 
 /// The feature level that every released CLI can read.
@@ -17,18 +18,60 @@ impl State {
     /// that a restore needs.
     #[must_use]
     pub fn downgraded(&self) -> Option<Self> {
-        // Without a policy no backup was pruned, so each backup still has the parent that level 6 requires.
-        let uses_retention = self.retention != Retention::default()
-            || self.acts.values().any(|act| act.what.is_of_retention());
-        if uses_retention {
-            return None;
-        }
+        let has_newer_content = self.acts.values().any(|act| act.what.is_of_retention())
+            || self.findings.values().any(|finding| !finding.held.is_empty());
+        // Agents report their version again. Without a baseline, a loss that a user accepted is reported again.
+        let clusters = self.clusters.iter().map(|(id, row)| {
+            (*id, Arc::new(Cluster { agent: None, baseline: Sequence::new(0), ..(**row).clone() }))
+        });
         let sessions = self.sessions.iter().map(|(id, session)| (*id, without_results(session)));
-        Some(Self {
+        let state = Self {
             level: self.level.min(FIRST_RELEASE_LEVEL),
+            clusters: clusters.collect(),
             sessions: sessions.collect(),
             ..self.clone()
-        })
+        };
+        // This also excludes policies. Without one no backup was pruned, so each backup still has the
+        // parent that level 6 requires.
+        (!has_newer_content && state == state.first_release_tables()).then_some(state)
+    }
+
+    /// Returns only the tables that the first release has. Never add to this list.
+    fn first_release_tables(&self) -> Self {
+        Self {
+            fleet: self.fleet.clone(),
+            time: self.time,
+            clusters: self.clusters.clone(),
+            points: self.points.clone(),
+            bundles: self.bundles.clone(),
+            uploads: self.uploads.clone(),
+            reads: self.reads.clone(),
+            sessions: self.sessions.clone(),
+            findings: self.findings.clone(),
+            nodes: self.nodes.clone(),
+            change: self.change.clone(),
+            restore: self.restore.clone(),
+            recoveries: self.recoveries.clone(),
+            home: self.home,
+            objects: self.objects.clone(),
+            last_snapshot: self.last_snapshot.clone(),
+            last_good_snapshot: self.last_good_snapshot.clone(),
+            authority: self.authority.clone(),
+            join_tokens: self.join_tokens.clone(),
+            level: self.level,
+            freeze: self.freeze.clone(),
+            audit: self.audit.clone(),
+            keys: self.keys.clone(),
+            parties: self.parties.clone(),
+            enrol_tokens: self.enrol_tokens.clone(),
+            acts: self.acts.clone(),
+            act_delay: self.act_delay,
+            holds: self.holds.clone(),
+            erasures: self.erasures.clone(),
+            succession: self.succession.clone(),
+            waiting: self.waiting.clone(),
+            ..Self::default()
+        }
     }
 }
 
