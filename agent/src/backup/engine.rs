@@ -624,7 +624,8 @@ impl Engine {
             }
             // The fleet stands elsewhere than this agent thought: after it lost coordinators, or when
             // an acknowledgement did not arrive. It asks, and goes on from there.
-            Err(error) if error.code() == Code::StaleHead => {
+            // Coordinators that were rolled back may not have the previous backup at all.
+            Err(error) if matches!(error.code(), Code::StaleHead | Code::PointNotFound) => {
                 tracing::warn!(%error, "the agent asks where the fleet stands");
                 self.run_once(request, progress).await
             }
