@@ -97,6 +97,12 @@ impl CliError {
         }
     }
 
+    /// Converts the error with which a coordinator exits. `node scrub` cannot repair a stopped
+    /// coordinator, and the message already has the next step.
+    pub(crate) fn of_coordinator(error: &ApiError) -> Self {
+        Self::new(error.code(), error.message())
+    }
+
     /// The same error where it turns out that the damage is in a file of this machine.
     pub(crate) fn found_in_file(mut self) -> Self {
         let instead = "use another copy of the file, or an older one";

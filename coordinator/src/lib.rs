@@ -13,6 +13,7 @@ mod certificates;
 pub mod config;
 mod connections;
 mod crowd;
+pub mod divergence;
 mod ending;
 mod feed;
 mod first_admin;

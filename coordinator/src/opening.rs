@@ -19,6 +19,7 @@ use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
 use crate::config::Config;
+use crate::divergence;
 use crate::keeper::chain;
 
 /// The opened parts. Together they hold the directory's lock.
@@ -97,6 +98,9 @@ fn open_blocking(config: &Config, machine: Machine) -> Result<Opened, ApiError> 
     let room = ReservedDisk::new(disk, &config.data_dir, reserve_bytes / KEPT_PART);
     let home = DataDir::open_or_create_at(Arc::new(room.clone()), &config.data_dir, identity, max)
         .map_err(|error| refusal(error.code(), &error))?;
+    if let Some(reason) = divergence::recorded(&home)? {
+        return Err(divergence::error(config.node_id, &reason));
+    }
     let log = RaftLogStore::open(&home, options, driver)
         .map_err(|error| refusal(error.code(), &error))?;
     let (snapshots, damaged) =

@@ -4,6 +4,8 @@
 mod figures;
 mod force;
 mod forget;
+mod history;
+mod history_guard;
 mod leadership;
 mod membership;
 mod network;

@@ -20,6 +20,7 @@ use storage::snapshots::SnapshotStore;
 use storage::spawn::Driver;
 
 use crate::config::{Config, Member};
+use crate::divergence;
 use crate::keeper::chain;
 use crate::peers::Peers;
 use crate::raft::{Replayed, entries_of_one, replay};
@@ -57,6 +58,8 @@ pub struct Plan {
     pub lost_points: u64,
     /// Forced recoveries that the fleet went through already.
     pub recoveries: u64,
+    /// Whether the node stopped because its history diverged from the leader's.
+    pub has_diverged: bool,
 }
 
 impl Plan {
@@ -147,6 +150,7 @@ fn look(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<Loo
         lost_bundles: state.bundles().filter(|(id, _)| is_lost(id)).count() as u64,
         lost_points,
         recoveries: state.recovery_count(),
+        has_diverged: divergence::recorded(home)?.is_some(),
     };
     Ok(Looked { log, last, plan, state, held })
 }
@@ -268,6 +272,10 @@ pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogInd
         })));
         let (node, last) = (plan.node, looked.last);
         let made = entries_of_one(node, &plan.member, last, &looked.log, now, commands)?;
+        // Before the log is written: after a crash in between, the node repeats its history check.
+        storage::history::clear_divergence(&home).map_err(|error| {
+            ApiError::new(Code::LocalIo, format!("cannot remove the DIVERGED marker: {error}"))
+        })?;
         Ok((store, made))
     };
     let (store, (vote, entries)) = blocking(env, opening).await?;

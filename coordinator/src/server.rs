@@ -216,6 +216,7 @@ async fn serve(
     let outcome = tokio::select! {
         () = shutdown.cancelled() => Ok("asked to"),
         reason = raft.failed() => Err(fatal(&reason)),
+        error = raft.diverged() => Err(error),
         error = follow_membership(config.node_id, &raft, &peers) => Err(error),
         error = wiped::until_out(config.node_id, levels, &peers, &raft) => Err(error),
         reason = keeper.failed() => Err(fatal(&reason)),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use proto::{ApiError, v1};
 use proto_types::{Code, NodeId};
 
+use crate::divergence::RUNBOOK;
 use crate::peers::Peers;
 use crate::raft::RaftNode;
 use crate::roll_call::levels::Levels;
@@ -133,7 +134,7 @@ pub(crate) async fn refuse_set_back(
             "the data directory of node {this} ends at log entry {last}, but node {other} knows that it acknowledged \
              entry {}: it was damaged, or set back to an older state, as by a snapshot of its disk. \
              Bring the newer state back; if that is gone, do not start it under its old id: rejoin as a \
-             new node. Where most coordinators were set back: docs/operations/majority-lost.md",
+             new node. If most coordinators were rolled back, follow {RUNBOOK}",
             answer.caller_log_index
         ),
     ))

@@ -11,6 +11,7 @@ pub mod audit;
 pub mod bucket;
 pub mod bundles;
 pub mod disk;
+pub mod history;
 pub mod home;
 pub mod ledger;
 pub mod log;

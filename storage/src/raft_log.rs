@@ -64,6 +64,13 @@ impl RaftLogStore {
         self.lock().bounds()
     }
 
+    /// Returns the vote and the last entry that is known to be committed, read at the same time.
+    #[must_use]
+    pub fn vote_and_committed(&self) -> (Option<Vote>, Option<LogId>) {
+        let memory = self.lock();
+        (memory.vote, memory.committed.max(memory.bounds().purged))
+    }
+
     /// How long its fdatasyncs take.
     #[must_use]
     pub fn sync_times(&self) -> SyncTimes {
@@ -355,6 +362,14 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let from = last_log_id.map_or(0, |id| id.index + 1);
+        // The coordinator checks leaders before it follows them. This is the last line of defense.
+        if let Some(committed) = self.lock().committed.filter(|id| from <= id.index) {
+            return Err(io::Error::other(format!(
+                "refusing to truncate the Raft log from entry {from}, because entries up to {} are \
+                 committed; see docs/operations/disks-rolled-back.md",
+                committed.index
+            )));
+        }
         let record = Record { kind: RecordKind::TruncateFrom, index: from, payload: Vec::new() };
         self.submit_one(record, |memory| memory.truncate_from(from)).await
     }

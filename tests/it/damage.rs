@@ -253,6 +253,7 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     assert!(!fleet.node_mut(old).wait_end().await.success());
     let told = fleet.node(old).log().tail();
     assert!(told.contains("set back to an older state") && told.contains("rejoin"), "{told}");
+    assert!(!told.contains("node scrub"), "{told}");
 
     // Whoever leads knows it, also after all were stopped.
     fleet.stop_all().await;

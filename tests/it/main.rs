@@ -89,6 +89,7 @@ mod retention;
 mod retention_policy;
 mod retention_restic;
 mod retention_safety;
+mod rolled_back;
 mod schedule;
 mod shells;
 mod signals;

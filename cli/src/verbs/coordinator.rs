@@ -78,7 +78,8 @@ pub(crate) async fn start(arguments: &RunArgs, context: &Context) -> Result<()> 
     config.limits = coordinator::handles::fit(config.limits, handles::raise())?;
     let files = Files::below(&config.data_dir);
     files.give_back();
-    let ended = ending.of(coordinator::run(config, context.env.clone(), ending.token())).await;
+    let running = coordinator::run(config, context.env.clone(), ending.token());
+    let ended = ending.of(async { running.await.map_err(|e| CliError::of_coordinator(&e)) }).await;
     files.give_back();
     ended.map_err(|error| files.explain(error))
 }

@@ -24,6 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::figures::Elections;
+use super::history_guard::HistoryGuard;
 use super::snapshot_data::SnapshotData;
 use super::wire;
 use crate::config;
@@ -38,6 +39,7 @@ pub(super) struct Network {
     pub(super) this: NodeId,
     pub(super) peers: Peers,
     pub(super) elections: Elections,
+    pub(super) guard: HistoryGuard,
 }
 
 impl RaftNetworkFactory<C> for Network {
@@ -48,7 +50,16 @@ impl RaftNetworkFactory<C> for Network {
         let member = config::Member { name: node.name.clone(), address: node.address.clone() };
         let peer = self.peers.meet(target, member);
         let (peers, elections) = (self.peers.clone(), self.elections.clone());
-        PeerNetwork { env: self.env.clone(), this: self.this, target, peers, met: peer, elections }
+        PeerNetwork {
+            env: self.env.clone(),
+            this: self.this,
+            target,
+            peers,
+            met: peer,
+            elections,
+            guard: self.guard.clone(),
+            challenge: None,
+        }
     }
 }
 
@@ -60,6 +71,9 @@ pub(super) struct PeerNetwork {
     peers: Peers,
     met: Peer,
     elections: Elections,
+    guard: HistoryGuard,
+    /// The follower's unanswered challenge. It outlives a call that times out.
+    challenge: Option<u64>,
 }
 
 impl PeerNetwork {
@@ -124,10 +138,21 @@ impl RaftNetworkV2<C> for PeerNetwork {
         rpc: AppendEntriesRequest<C>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        let payload = wire::append_request(&rpc);
-        let call = |mut peer: Peer, message| async move { peer.append_entries(message).await };
-        let reply = self.call(RPCTypes::AppendEntries, option.hard_ttl(), payload, call).await?;
-        wire::read_append_reply(&reply).map_err(|error| unreadable(&error))
+        // The second attempt answers the follower's challenge.
+        for _ in 0..2 {
+            let handshake = self.guard.append_handshake(self.challenge);
+            let handshake = handshake.map_err(|error| Unreachable::new(&error))?;
+            let payload = wire::with_handshake(wire::append_request(&rpc), &handshake);
+            let call = |mut peer: Peer, message| async move { peer.append_entries(message).await };
+            let reply =
+                self.call(RPCTypes::AppendEntries, option.hard_ttl(), payload, call).await?;
+            self.challenge = wire::read_challenge(&reply);
+            if self.challenge.is_none() {
+                return wire::read_append_reply(&reply).map_err(|error| unreadable(&error));
+            }
+        }
+        let error = ApiError::new(Code::Unavailable, "the follower repeated its history check");
+        Err(NetworkError::new(&error).into())
     }
 
     async fn vote(
@@ -174,6 +199,7 @@ impl RaftNetworkV2<C> for PeerNetwork {
         let mut peer = self.peer();
         let (sender, receiver) = tokio::sync::mpsc::channel(SNAPSHOT_PIECES_IN_FLIGHT);
         let head = wire::snapshot_head(&vote, &snapshot.meta, snapshot.snapshot.0.digest());
+        let head = wire::with_handshake(head, &self.guard.snapshot_handshake());
         let data = snapshot.snapshot;
         // A second more for each MiB, as for bundles: it begins anew each time that it is given up.
         let limit = option.hard_ttl() + Duration::from_secs(data.0.content_bytes() >> 20);

@@ -19,10 +19,13 @@ use proto::env::Env;
 use proto::{ApiError, v1};
 use proto_types::{Code, FleetId, Level, LogIndex, LogTime, NodeId};
 use storage::raft_log::RaftLogStore;
-use storage::raft_types::{Command as CommandBytes, Member as RaftMember, TypeConfig as C};
+use storage::raft_types::{
+    Command as CommandBytes, LogId, Member as RaftMember, TypeConfig as C, Vote,
+};
 use tokio::sync::{RwLock, watch};
 
 use super::figures::Elections;
+use super::history_guard::{Admission, HistoryGuard};
 use super::network::Network;
 use super::passed_over::PassedOver;
 use super::snapshot_data::SnapshotData;
@@ -92,6 +95,7 @@ pub(crate) struct RaftNode {
     /// Until when, in elapsed time, the last word of a leader counts.
     led_until_ms: Arc<AtomicU64>,
     passed_over: PassedOver,
+    guard: HistoryGuard,
     /// Held for reading by every write under way; whether this node stops.
     stopping: Arc<RwLock<bool>>,
     pub(super) staying: Staying,
@@ -113,10 +117,16 @@ impl RaftNode {
         let this = config.node_id;
         let (published, revocations) = (machine.subscribe(), machine.subscribe_to_revocations());
         let snapshot_time = machine.snapshot_time();
-        let passed_over = machine.passed_over();
+        let (passed_over, guard) = (machine.passed_over(), machine.guard());
         let settings = settings(&config.raft, config.fleet.id)?;
         let elections = Elections::default();
-        let network = Network { env: env.clone(), this, peers: peers.clone(), elections };
+        let network = Network {
+            env: env.clone(),
+            this,
+            peers: peers.clone(),
+            elections,
+            guard: guard.clone(),
+        };
         let raft = Raft::new(this.get(), Arc::new(settings), network, log.clone(), machine)
             .await
             .map_err(|error| stopped(&error.to_string()))?;
@@ -134,6 +144,7 @@ impl RaftNode {
             snapshot_time,
             led_until_ms: Arc::default(),
             passed_over,
+            guard,
             stopping: Arc::default(),
             staying: Staying::default(),
         })
@@ -547,7 +558,8 @@ impl RaftNode {
         if leader == self.this {
             return Some(Leader::This);
         }
-        self.peers.get(leader).map(|peer| Leader::Peer(Box::new(peer)))
+        let peer = self.peers.get(leader).filter(|_| self.guard.trusts(leader));
+        peer.map(|peer| Leader::Peer(Box::new(peer)))
     }
 
     /// Stops taking part.
@@ -570,10 +582,30 @@ impl RaftNode {
         }
     }
 
+    /// Resolves when this node's history has diverged from the leader's. The node must stop (R5).
+    pub(crate) async fn diverged(&self) -> ApiError {
+        self.guard.diverged().await
+    }
+
     // The peer service's entry points: bytes in, bytes out.
+
+    fn admit(
+        &self,
+        vote: &Vote,
+        entries: impl Iterator<Item = LogId>,
+        message: &[u8],
+    ) -> Result<Admission, ApiError> {
+        let handshake = wire::read_handshake(message)?;
+        self.guard.admit(vote, entries, handshake, self.timing.election_timeout_max_ms)
+    }
 
     pub(crate) async fn handle_append(&self, payload: &[u8]) -> Result<Vec<u8>, ApiError> {
         let request = wire::read_append_request(payload)?;
+        let ids = request.entries.iter().map(|entry| entry.log_id);
+        let ids = ids.chain(request.prev_log_id).chain(request.leader_commit);
+        if let Admission::Challenge(index) = self.admit(&request.vote, ids, payload)? {
+            return Ok(wire::challenge(index));
+        }
         let reply = self.raft.append_entries(request).await;
         if reply.as_ref().is_ok_and(|r| !matches!(r, AppendEntriesResponse::HigherVote(_))) {
             let until_ms = self.env.clock.elapsed_millis() + self.timing.election_timeout_max_ms;
@@ -603,6 +635,13 @@ impl RaftNode {
         data: SnapshotData,
     ) -> Result<Vec<u8>, ApiError> {
         let (vote, meta, _) = wire::read_snapshot_head(head)?;
+        if self.admit(&vote, meta.last_log_id.into_iter(), head)? != Admission::Accept {
+            // The next heartbeat completes the check.
+            return Err(ApiError::new(
+                Code::Unavailable,
+                format!("node {} has not verified the leader's history yet; retry", self.this),
+            ));
+        }
         let applied = self.published.borrow().applied.get();
         let (passed_over, raft) = (self.passed_over.clone(), self.raft.clone());
         let (report, done) = tokio::sync::oneshot::channel();

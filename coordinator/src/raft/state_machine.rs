@@ -25,6 +25,7 @@ use storage::snapshots::SnapshotStore;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::history_guard::HistoryGuard;
 use super::node::Published;
 use super::passed_over::PassedOver;
 use super::snapshot_data::SnapshotData;
@@ -54,6 +55,7 @@ pub(crate) struct StateMachine {
     feed: Feed,
     carried: Carried,
     passed_over: PassedOver,
+    guard: HistoryGuard,
     level_max: Level,
     /// Log time of the state in the newest snapshot, in milliseconds; 0: there is none.
     snapshot_time: Arc<AtomicU64>,
@@ -127,6 +129,7 @@ impl StateMachine {
             time_set_at: LogIndex::new(0),
         });
         Self {
+            guard: HistoryGuard::new(env.clone(), home.clone(), log.clone()),
             passed_over: PassedOver { env: env.clone(), carried: carried.clone(), log },
             env,
             snapshots,
@@ -160,6 +163,11 @@ impl StateMachine {
     /// What keeps bundles that no entry brings any more.
     pub(super) fn passed_over(&self) -> PassedOver {
         self.passed_over.clone()
+    }
+
+    /// Returns the guard that checks leaders against the applied history.
+    pub(super) fn guard(&self) -> HistoryGuard {
+        self.guard.clone()
     }
 
     /// This node's part of the audit log.
@@ -284,6 +292,7 @@ impl RaftStateMachine<C> for StateMachine {
             let (entry, responder) = entry?;
             began.get_or_insert_with(Instant::now);
             let id = entry.log_id();
+            self.guard.record(&entry);
             batch.is_asked = responder.is_some();
             let outcome = match entry.payload {
                 EntryPayload::Blank => OutcomeBytes::default(),
@@ -338,6 +347,7 @@ impl RaftStateMachine<C> for StateMachine {
             snapshots: self.snapshots.clone(),
             state: self.state.clone(),
             carried: self.carried.clone(),
+            guard: self.guard.clone(),
             snapshot_time: self.snapshot_time.clone(),
             meta: SnapshotMeta {
                 last_log_id: self.last_applied,
@@ -360,8 +370,13 @@ impl RaftStateMachine<C> for StateMachine {
         }
         let (expected, store) = (meta.clone(), self.snapshots.clone());
         let (home, level_max) = (self.home.clone(), self.level_max);
+        self.guard.record_snapshot(meta.last_log_id.map_or(0, |id| id.index() + 1));
+        let guard = self.guard.clone();
         let accept = move |state: &State| {
             require_level(state.level(), level_max)?;
+            if !is_own {
+                guard.save()?;
+            }
             home.raise_level(state.level()).map_err(io::Error::other)
         };
         let (state, found) = self
@@ -401,6 +416,7 @@ pub(crate) struct Builder {
     snapshots: SnapshotStore,
     state: State,
     carried: Carried,
+    guard: HistoryGuard,
     snapshot_time: Arc<AtomicU64>,
     meta: SnapshotMeta,
 }
@@ -410,7 +426,7 @@ impl RaftSnapshotBuilder<C> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<C, SnapshotData>, io::Error> {
         let (snapshots, state) = (self.snapshots.clone(), self.state.clone());
-        let carried = self.carried.clone();
+        let (carried, guard) = (self.carried.clone(), self.guard.clone());
         let meta = self.meta.clone();
         let written = meta.clone();
         let snapshot = self
@@ -419,6 +435,7 @@ impl RaftSnapshotBuilder<C> for Builder {
                 // The log behind a snapshot is not replayed, and is purged: what came by it has to be
                 // on stable storage by itself.
                 carried.sync().map_err(io::Error::other)?;
+                guard.save()?;
                 SnapshotData::write(&snapshots, &written, &state)
             })
             .await

@@ -13,6 +13,8 @@ use storage::raft_codec as codec;
 use storage::raft_types::TypeConfig as C;
 use storage::snapshots::SnapshotDigest;
 
+use super::history::{History, LogPrefix};
+
 /// Version of all messages here; the receiver refuses a newer one in words.
 pub(crate) const VERSION: u8 = 1;
 
@@ -95,6 +97,46 @@ struct SnapshotHeadWire {
 struct SnapshotReplyWire {
     #[prost(bytes = "vec", tag = "1")]
     vote: Vec<u8>,
+}
+
+/// Extra fields of an append request or a snapshot header, for the history check. Older releases
+/// ignore them. The tags do not overlap with those of either message.
+#[derive(Message)]
+pub(super) struct Handshake {
+    /// Identifies the leader's process. 0 from an older release.
+    #[prost(fixed64, tag = "5")]
+    pub(super) process_id: u64,
+    /// The answer to a challenge.
+    #[prost(message, optional, tag = "6")]
+    pub(super) prefix: Option<LogPrefix>,
+    /// With a snapshot: the history of the entries that it replaces.
+    #[prost(message, optional, tag = "7")]
+    pub(super) history: Option<History>,
+}
+
+/// Sent instead of an append reply, and only to a leader that sent a [`Handshake`].
+#[derive(Message)]
+struct ChallengeWire {
+    /// The follower's commit index.
+    #[prost(uint64, optional, tag = "4")]
+    index: Option<u64>,
+}
+
+pub(super) fn with_handshake(mut message: Vec<u8>, handshake: &Handshake) -> Vec<u8> {
+    handshake.encode_raw(&mut message);
+    message
+}
+
+pub(super) fn read_handshake(bytes: &[u8]) -> Result<Handshake, ApiError> {
+    unpack(bytes)
+}
+
+pub(super) fn challenge(index: u64) -> Vec<u8> {
+    pack(&ChallengeWire { index: Some(index) })
+}
+
+pub(super) fn read_challenge(reply: &[u8]) -> Option<u64> {
+    unpack::<ChallengeWire>(reply).ok()?.index
 }
 
 fn pack(message: &impl Message) -> Vec<u8> {

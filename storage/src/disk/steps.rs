@@ -30,10 +30,11 @@ pub enum Action {
 
 /// Every step that a coordinator's files go through. One that is not here has no crash test: the
 /// suites compare this list with what they see.
-pub const ALL: [&str; 82] = [
+pub const ALL: [&str; 88] = [
     "create HOME.tmp",
     "create audit segment.tmp",
     "create bundle",
+    "create history.tmp",
     "create marker",
     "create marks",
     "create next segment",
@@ -56,6 +57,8 @@ pub const ALL: [&str; 82] = [
     "remove audit segment.tmp",
     "remove bundle",
     "remove damaged snapshot",
+    "remove history",
+    "remove history.tmp",
     "remove marks",
     "remove next segment",
     "remove put bundle",
@@ -73,6 +76,7 @@ pub const ALL: [&str; 82] = [
     "rename bundle aside to bundle",
     "rename bundle to bundle aside",
     "rename bundle to quarantined bundle",
+    "rename history.tmp to history",
     "rename next segment to segment.tmp",
     "rename put bundle to bundle",
     "rename segment.tmp to segment",
@@ -90,6 +94,7 @@ pub const ALL: [&str; 82] = [
     "sync directory of bundles",
     "sync directory snapshots",
     "sync file system",
+    "sync history.tmp",
     "sync marker",
     "sync next segment",
     "sync segment",
@@ -102,6 +107,7 @@ pub const ALL: [&str; 82] = [
     "write HOME.tmp",
     "write audit segment.tmp",
     "write bundle",
+    "write history.tmp",
     "write marker",
     "write marks",
     "write next segment",
@@ -173,6 +179,8 @@ pub fn kind(path: &Path) -> String {
         ("bundles", "") if name == "PENDING" => "pending names",
         (_, "") if name.starts_with(super::reserved::PIECE) => "reserve",
         (_, "") if name == "ACKNOWLEDGED" => "marks",
+        (_, "") if name == "HISTORY" || name == "DIVERGED" => "history",
+        (_, "tmp") if name == "HISTORY.tmp" || name == "DIVERGED.tmp" => "history.tmp",
         (_, "") if name == "SPACE" => "space samples",
         ("quarantine", "") if is_hex(name, 64) => "quarantined bundle",
         (_, "") if is_hex(name, 64) => "bundle",

@@ -307,9 +307,11 @@ fn story(choices: &[(u8, u16)]) -> Vec<Step> {
         let count = content.entries.len() as u64;
         let inside = first + u64::from(*number) % count.max(1);
         let term = steps.len() as u64 + 1;
+        // `Whole` commits entries, and the log refuses to truncate those.
+        let has_committed = steps.iter().any(|step| matches!(step, Step::Whole(..)));
         let step = match kind % 15 {
             0 => Step::Vote(term),
-            1 if count > 0 => Step::TruncateFrom(inside),
+            1 if count > 0 && !has_committed => Step::TruncateFrom(inside),
             2 if count > 0 => Step::PurgeTo(inside),
             3 => Step::Settle,
             4 => Step::Reopen,

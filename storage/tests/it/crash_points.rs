@@ -13,6 +13,7 @@ use crate::crash_home::{HomeStory, RaiseStory};
 use crate::crash_log::log_story;
 use crate::crash_node::NodeStory;
 use crate::crash_snapshots::snapshot_story;
+use crate::history::HistoryScenario;
 
 fn steps_of<S: Scenario>(scenario: &S) -> BTreeSet<String> {
     let disk = SimDisk::new();
@@ -31,6 +32,7 @@ fn invariant_r2_every_durable_step_has_a_crash_test() {
         ("snapshots", steps_of(&snapshot_story())),
         ("bundles", steps_of(&BundleStory)),
         ("care", steps_of(&CareStory)),
+        ("history", steps_of(&HistoryScenario)),
         ("node", steps_of(&NodeStory)),
     ];
     let mut seen: BTreeMap<String, Vec<&str>> = BTreeMap::new();

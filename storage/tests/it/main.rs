@@ -11,6 +11,7 @@ mod crash_node;
 mod crash_points;
 mod crash_snapshots;
 mod damage;
+mod history;
 mod ledger;
 mod log_behaviour;
 mod raft_suite;

@@ -14,8 +14,8 @@ use crate::{Agent, Fleet, Settings};
 /// Files of a coordinator that hold nothing a reader needs: a lock, zeros for the next segment, room for a full
 /// disk, how full it was, and names that a start makes anew, of which one that is missing or wrong costs nothing
 /// (`nodes` damages them). Marks are told again by the leader, and their own test changes every byte.
-const EMPTY: [&str; 6] =
-    ["LOCK", "marks", "next segment", "pending names", "reserve", "space samples"];
+const EMPTY: [&str; 7] =
+    ["LOCK", "history", "marks", "next segment", "pending names", "reserve", "space samples"];
 /// What an agent's directory may hold, and who damages it. What is not in [`agent::sweep_directory`] is
 /// a cache or notes that begin anew, a list for people, or no file of the product's.
 const OF_AN_AGENT: [&str; 16] = [

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use agent::shown::plain;
 use clap::Args;
 use coordinator::config::Config;
+use coordinator::divergence::RUNBOOK;
 use coordinator::recover::{Answering, Plan, answering, examine, force, is_unneeded};
 use coordinator::relocate::announce;
 use proto_types::Code;
@@ -62,12 +63,23 @@ struct RecoveredView {
 pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Result<()> {
     let config = Config::load(&arguments.config)?;
     let plan = examine(&config, &context.env).await?;
-    if plan.is_alone() {
+    if plan.is_alone() && !plan.has_diverged {
         return show(&plan, None, context);
     }
     let there = answering(&config, &context.env, &plan).await?;
-    if is_unneeded(&plan, &there) {
-        let nodes: Vec<String> = there.iter().map(|other| other.node.to_string()).collect();
+    let nodes: Vec<String> = there.iter().map(|other| other.node.to_string()).collect();
+    if plan.has_diverged && !there.is_empty() {
+        return Err(CliError::new(
+            Code::Conflict,
+            format!(
+                "cannot recover this coordinator: its history has diverged, and other coordinators \
+                 are still running (node {}). Nothing was changed",
+                nodes.join(", ")
+            ),
+        )
+        .with_remedy(format!("stop all coordinators first; see {RUNBOOK}")));
+    }
+    if !plan.has_diverged && is_unneeded(&plan, &there) {
         return Err(CliError::new(
             Code::Conflict,
             format!(

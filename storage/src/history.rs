@@ -1,0 +1,66 @@
+//! The two files that protect a coordinator's committed log from a diverged leader: `HISTORY`, a
+//! summary of the log that outlives purging, and `DIVERGED`, which keeps the coordinator stopped.
+
+use std::io;
+
+use crate::disk;
+use crate::home::DataDir;
+
+const SUMMARY_FILE: &str = "HISTORY";
+const DIVERGED_FILE: &str = "DIVERGED";
+
+/// Reads the summary. Returns `None` if it is missing, damaged, or from another fleet.
+///
+/// # Errors
+/// When the file exists and cannot be read.
+pub fn read_summary(home: &DataDir) -> io::Result<Option<Vec<u8>>> {
+    let content = read(home, SUMMARY_FILE)?.unwrap_or_default();
+    let intact = content.split_last_chunk().filter(|(body, sum)| checksum(home, body) == **sum);
+    Ok(intact.map(|(body, _)| body.to_vec()))
+}
+
+/// Replaces the summary atomically and durably.
+///
+/// # Errors
+/// When the disk fails. The file then has its old or its new content.
+pub fn write_summary(home: &DataDir, summary: &[u8]) -> io::Result<()> {
+    let content = [summary, &checksum(home, summary)].concat();
+    disk::replace_file(&**home.disk(), &home.path().join(SUMMARY_FILE), &content)
+}
+
+/// Returns the recorded reason if the directory is marked as diverged.
+///
+/// # Errors
+/// When the marker exists and cannot be read.
+pub fn read_divergence(home: &DataDir) -> io::Result<Option<String>> {
+    Ok(read(home, DIVERGED_FILE)?.map(|text| String::from_utf8_lossy(&text).trim().to_owned()))
+}
+
+/// Marks the directory as diverged, durably.
+///
+/// # Errors
+/// When the disk fails.
+pub fn mark_diverged(home: &DataDir, reason: &str) -> io::Result<()> {
+    let path = home.path().join(DIVERGED_FILE);
+    disk::replace_file(&**home.disk(), &path, format!("{reason}\n").as_bytes())
+}
+
+/// Removes the marker durably, if there is one.
+///
+/// # Errors
+/// When the disk fails.
+pub fn clear_divergence(home: &DataDir) -> io::Result<()> {
+    disk::remove_if_exists(&**home.disk(), &home.path().join(DIVERGED_FILE))?;
+    home.disk().sync_dir(home.path())
+}
+
+fn read(home: &DataDir, name: &str) -> io::Result<Option<Vec<u8>>> {
+    match disk::read_file(&**home.disk(), &home.path().join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn checksum(home: &DataDir, body: &[u8]) -> [u8; 4] {
+    crc32c::crc32c_append(crc32c::crc32c(home.identity().fleet.as_bytes()), body).to_le_bytes()
+}
