@@ -48,12 +48,15 @@ fn simulation_a_leader_that_lost_its_majority_keeps_nobody_from_electing() {
 
 #[test]
 fn simulation_eight_seeds_lose_nothing_and_heal() {
+    let mut pruned = 0;
     // Two at a time: a build machine has two cores.
     for seeds in (3..=10).collect::<Vec<u64>>().chunks(2) {
         let runs: Vec<_> = seeds.iter().map(|seed| run(*seed)).collect();
         for report in runs.into_iter().map(|run| run.join().unwrap()) {
             assert_eq!(report.failure, None, "again: {}\n{}", report.again(), report.tail);
             assert!(report.totals.0 > 0, "seed {} acknowledged nothing", report.seed);
+            pruned += report.pruned;
         }
     }
+    assert!(pruned > 0, "retention pruned nothing");
 }

@@ -1,10 +1,12 @@
 //! A whole fleet in one thread, from a seed: the product's coordinators and agents over a network,
 //! clocks and disks in memory, and everything that can go wrong with them. First a time of faults,
 //! while the invariants (`docs/ARCHITECTURE.md`) are checked on whatever is applied; then the
-//! faults end, and all has to heal in bounded time. The same seed gives the same log, byte for
+//! faults end, and all has to heal in bounded time. Most seeds end with a disaster: rolled-back
+//! disks, or a bundle that is corrupted everywhere. The same seed gives the same log, byte for
 //! byte.
 
 pub mod checks;
+pub mod corruption;
 pub mod faults;
 pub mod host;
 pub mod member;
@@ -12,6 +14,8 @@ pub mod net;
 pub mod objects;
 pub mod operator;
 pub mod oracle;
+pub mod retention;
+pub mod rollback;
 pub mod snapshot;
 pub mod trace;
 pub mod work;
@@ -24,6 +28,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use faults::Faults;
 use net::HostId;
 use operator::Order;
+use retention::RetentionPolicy;
 use storage::disk::sim::Loss;
 use trace::Listener;
 use tracing::dispatcher::{self, Dispatch};
@@ -44,6 +49,27 @@ const HEAL_MS: u64 = 120_000;
 /// Between two looks at all disks.
 const LOOK_MS: u64 = 5_000;
 
+/// The last phase of a seed, after the fleet has healed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Disaster {
+    Corruption,
+    MinorityRollback,
+    MajorityRollback,
+}
+
+/// Returns a seed's policy and disaster. Any six consecutive seeds cover all combinations.
+fn scenario(seed: u64) -> (Option<RetentionPolicy>, Option<Disaster>) {
+    let policy =
+        |has_holds| Some(RetentionPolicy::random(&mut fastrand::Rng::with_seed(seed), has_holds));
+    match seed % 6 {
+        0 | 3 => (policy(false), Some(Disaster::Corruption)),
+        1 => (None, Some(Disaster::MajorityRollback)),
+        2 => (policy(true), Some(Disaster::MinorityRollback)),
+        4 => (policy(true), Some(Disaster::MajorityRollback)),
+        _ => (None, None),
+    }
+}
+
 /// What came of one seed.
 #[derive(Debug, Clone)]
 pub struct Report {
@@ -61,6 +87,8 @@ pub struct Report {
     pub simulated: (u64, u64),
     /// Acknowledged points, reads, points opened and compared.
     pub totals: (u64, u64, u64),
+    /// Backups that retention pruned.
+    pub pruned: u64,
     /// States that were checked.
     pub states: u64,
     /// Faults by kind.
@@ -74,7 +102,8 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
     proto::tls::install_crypto_provider();
     trace::speak_for("world");
     trace::hear_panics();
-    let mut world = World::new(seed, is_printed);
+    let (policy, disaster) = scenario(seed);
+    let mut world = World::new(seed, is_printed, None, policy);
     // What libraries draw by themselves, once the names of directories are drawn: jitter of retries,
     // election timeouts.
     fastrand::seed(seed);
@@ -82,7 +111,25 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
     let listener = Dispatch::new(Listener(world.trace.clone()));
     dispatcher::with_default(&listener, || {
         let mut faults = Faults::default();
-        let run = AssertUnwindSafe(|| fail_and_heal(&mut world, &mut faults, PEACE_MS + faults_ms));
+        let run = AssertUnwindSafe(|| {
+            let healed = fail_and_heal(&mut world, &mut faults, PEACE_MS + faults_ms);
+            if let Some(disaster) = disaster.filter(|_| world.oracle.failure().is_none()) {
+                let (name, cause): (_, fn(&mut World)) = match disaster {
+                    Disaster::Corruption => {
+                        ("corruption of all copies", corruption::corrupt_new_bundles)
+                    }
+                    Disaster::MinorityRollback => {
+                        ("minority rolled back", rollback::restore_minority)
+                    }
+                    Disaster::MajorityRollback => {
+                        ("majority rolled back", rollback::restore_majority)
+                    }
+                };
+                faults.counts.insert(name, 1);
+                cause(&mut world);
+            }
+            healed
+        });
         let healed = catch_unwind(run).unwrap_or_default();
         if let Some(panic) = trace::take_panic() {
             world.oracle.fail(panic);
@@ -95,6 +142,7 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
             tail: world.trace.tail(),
             simulated: (world.now, healed),
             totals: world.oracle.totals(),
+            pruned: world.checks.pruned(),
             states: world.checks.count(),
             faults: std::mem::take(&mut faults.counts),
         };
@@ -113,7 +161,7 @@ pub fn part_the_leader(seed: u64) -> Result<u64, String> {
     proto::tls::install_crypto_provider();
     trace::speak_for("world");
     trace::hear_panics();
-    let mut world = World::of(seed, false, Some(5));
+    let mut world = World::new(seed, false, Some(5), None);
     fastrand::seed(seed);
     storage::raft_runtime::seed_elections(Some(seed));
     let listener = Dispatch::new(Listener(world.trace.clone()));
@@ -216,8 +264,17 @@ fn fail_and_heal(world: &mut World, faults: &mut Faults, end: u64) -> u64 {
 
 /// Goes on until the operator has carried out everything.
 fn obeyed(world: &mut World, otherwise: &str) {
+    wait_until(world, otherwise, |world| world.desk.is_idle());
+}
+
+fn run_for(world: &mut World, millis: u64) {
+    run_until(world, world.now + millis, |_| false);
+}
+
+/// Runs until `is_done`, and fails with `otherwise` if that takes too long.
+fn wait_until(world: &mut World, otherwise: &str, is_done: impl Fn(&mut World) -> bool) {
     let limit = world.now + HEAL_MS;
-    while world.oracle.failure().is_none() && !world.desk.is_idle() {
+    while world.oracle.failure().is_none() && !is_done(world) {
         world.step();
         if world.now > limit {
             world.oracle.fail(otherwise);

@@ -45,10 +45,12 @@ fn main() -> ExitCode {
     let began = Instant::now();
     let mut faults: BTreeMap<&'static str, u64> = BTreeMap::new();
     let (mut count, mut failed, mut points, mut simulated) = (0_u64, 0_u64, 0_u64, 0_u64);
+    let mut pruned = 0;
     for seed in seeds {
         let report = sim::run(seed, arguments.faults * 1000, arguments.trace);
         count += 1;
         points += report.totals.0;
+        pruned += report.pruned;
         simulated += report.simulated.0;
         report.faults.iter().for_each(|(name, times)| *faults.entry(name).or_default() += times);
         if report.failure.is_some() {
@@ -71,7 +73,7 @@ fn main() -> ExitCode {
     }
     let took = began.elapsed().as_secs_f64();
     println!(
-        "{count} seeds in {took:.1} s, {failed} failed; {points} points acknowledged; faults: {faults:?}"
+        "{count} seeds in {took:.1} s, {failed} failed; {points} points acknowledged, {pruned} pruned; faults: {faults:?}"
     );
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

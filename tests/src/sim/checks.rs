@@ -9,8 +9,13 @@ use coordinator_core::{PointRow, State, Voters};
 use proto_types::{BundleId, ClusterId, LogIndex, NodeId, Sequence};
 use storage::disk::sim::SimDisk;
 
+use super::net::HostId;
 use super::objects::Objects;
 use super::oracle::Oracle;
+use super::retention::{
+    RetentionPolicy, invariant_b2_held_backups_stay, invariant_b2_pruning_is_allowed,
+};
+use super::rollback;
 
 /// States kept to be compared with what slower coordinators apply.
 const STATES_KEPT: usize = 3000;
@@ -34,6 +39,9 @@ struct Inner {
     /// Points as they were committed: wraps may be replaced.
     points: BTreeMap<(ClusterId, Sequence), PointRow>,
     checked: u64,
+    pruned: u64,
+    /// Set once a majority is rolled back: the nodes that were not.
+    intact: Option<BTreeSet<NodeId>>,
 }
 
 /// Looks at all that is applied. Clones are the same.
@@ -41,13 +49,14 @@ struct Inner {
 pub struct Checks {
     inner: Arc<Mutex<Inner>>,
     oracle: Oracle,
+    policy: Option<RetentionPolicy>,
 }
 
 impl Checks {
     /// Nothing was applied yet.
     #[must_use]
-    pub fn new(oracle: Oracle) -> Self {
-        Self { inner: Arc::default(), oracle }
+    pub fn new(oracle: Oracle, policy: Option<RetentionPolicy>) -> Self {
+        Self { inner: Arc::default(), oracle, policy }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -77,6 +86,36 @@ impl Checks {
         self.lock().checked
     }
 
+    /// Backups that were pruned.
+    #[must_use]
+    pub fn pruned(&self) -> u64 {
+        self.lock().pruned
+    }
+
+    /// Whether a backup was in an applied state and is gone from the newest.
+    #[must_use]
+    pub fn was_pruned(&self, cluster: &str, sequence: u64) -> bool {
+        let inner = self.lock();
+        let Some(Applied { state, .. }) = &inner.newest else { return false };
+        state.cluster_named(cluster).is_some_and(|row| {
+            let sequence = Sequence::new(sequence);
+            inner.points.contains_key(&(row.id, sequence))
+                && state.point(&row.id, sequence).is_none()
+        })
+    }
+
+    /// Allows a second history on all nodes except `intact`. From now on, the only check is that each
+    /// node stays in its own history.
+    pub fn allow_fork(&self, intact: &[HostId]) {
+        self.lock().intact = Some(intact.iter().map(|id| NodeId::new((*id).into())).collect());
+    }
+
+    /// Whether a second history is allowed.
+    #[must_use]
+    pub fn is_forked(&self) -> bool {
+        self.lock().intact.is_some()
+    }
+
     /// The eye on one coordinator.
     #[must_use]
     pub fn witness(&self, node: NodeId) -> Witness {
@@ -89,6 +128,14 @@ impl Checks {
         let mut inner = self.lock();
         inner.checked += 1;
         let applied = Applied { state: state.clone(), index, voters: voters.clone() };
+        if let Some(intact) = &inner.intact {
+            let own = if intact.contains(&node) { rollback::ORIGINAL } else { rollback::SECOND };
+            if let Some(other) = rollback::markers(state).find(|marker| *marker != own) {
+                self.oracle.fail(format!("invariant_r5: node {node} of {own} applied {other}"));
+            }
+            inner.by_node.insert(node, applied);
+            return;
+        }
         if let Some(before) = inner.by_node.insert(node, applied.clone()) {
             problems.extend(invariant_t1_log_time_never_goes_back(&before, &applied));
             problems.extend(invariant_e1_epochs_only_grow(&before, &applied));
@@ -108,7 +155,14 @@ impl Checks {
         if inner.newest.as_ref().is_none_or(|newest| newest.index < index) {
             problems.extend(invariant_b3_points_never_change(&mut inner.points, state));
             problems.extend(invariant_b4_a_point_has_its_keys(state));
-            problems.extend(invariant_k3_points_name_their_predecessor(state));
+            problems.extend(invariant_k3_points_name_their_predecessor(&inner.points, state));
+            problems.extend(invariant_b2_held_backups_stay(&self.oracle.holds(), state));
+            if let Some(before) = &inner.newest {
+                match invariant_b2_pruning_is_allowed(self.policy, &before.state, state) {
+                    Ok(pruned) => inner.pruned += pruned,
+                    Err(problem) => problems.push(problem),
+                }
+            }
             inner.newest = Some(applied);
         }
         drop(inner);
@@ -186,11 +240,15 @@ fn invariant_b4_a_point_has_its_keys(state: &State) -> Option<String> {
     })
 }
 
-fn invariant_k3_points_name_their_predecessor(state: &State) -> Option<String> {
+fn invariant_k3_points_name_their_predecessor(
+    known: &BTreeMap<(ClusterId, Sequence), PointRow>,
+    state: &State,
+) -> Option<String> {
     state.clusters().find_map(|cluster| {
-        let mut newest = state.points(&cluster.id).rev();
-        let (point, before) = (newest.next()?, newest.next());
-        let parent = before.map_or(Sequence::new(0), |before| before.sequence);
+        let point = state.newest_point(&cluster.id)?;
+        // The predecessor may be pruned.
+        let mut older = known.range((cluster.id, Sequence::new(0))..(cluster.id, point.sequence));
+        let parent = older.next_back().map_or(Sequence::new(0), |(_, before)| before.sequence);
         (point.parent != parent || cluster.head.sequence != point.sequence).then(|| {
             format!("invariant_k3: {}@{} does not follow {parent}", cluster.name, point.sequence)
         })

@@ -121,7 +121,7 @@ impl Faults {
     fn cause(&mut self, world: &mut World) {
         let Some(id) = Self::any_member(world) else { return };
         let now = world.now;
-        let name = match world.random.u8(0..42) {
+        let name = match world.random.u8(0..45) {
             0..=3 => {
                 let loss = Self::loss(world);
                 let at = now + world.random.u64(200..8000);
@@ -224,6 +224,15 @@ impl Faults {
                 }
                 world.desk.order(Order::Home { in_bucket: world.random.u8(0..3) > 0 });
                 "move of the bundles' home"
+            }
+            42..=44 => {
+                if !world.policy.is_some_and(|policy| policy.has_holds) {
+                    return;
+                }
+                let number = world.random.usize(..world.agents.len());
+                let cluster = world.agents[number].site.cluster.clone();
+                world.desk.order(Order::Hold { cluster, millis: world.random.u64(5_000..30_000) });
+                "hold"
             }
             _ => {
                 let number = world.random.usize(..world.agents.len());

@@ -17,8 +17,9 @@ use super::net::{HostId, Network};
 use super::trace;
 use super::work::SimSpawn;
 
-/// Wall-clock time at which every simulation begins, in milliseconds: a day in 2026.
-const BEGIN_MS: i64 = 1_790_000_000_000;
+/// Wall-clock time at which every simulation begins, in milliseconds: a day in 2026, 15 seconds
+/// before a full hour, so that `hourly` retention sees two hours.
+const BEGIN_MS: i64 = 1_790_002_785_000;
 
 /// Randomness that a seed gives again.
 pub struct SimRandom(Mutex<fastrand::Rng>);

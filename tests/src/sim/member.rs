@@ -32,6 +32,8 @@ pub struct Common<'a> {
     pub snapshot_every: u64,
     /// Where bundles may be kept, besides their disks.
     pub bucket: Option<Bucket>,
+    /// The file with the initial retention policy.
+    pub policy: Option<&'a Path>,
 }
 
 /// One coordinator, running or not.
@@ -64,10 +66,13 @@ impl Member {
         let node = NodeId::new(u64::from(id));
         let tls = common.pki.issue(&format!("node-{id}"), Party::Coordinator(node));
         let join = if seeds.contains(&id) { "" } else { "join = true\n" };
+        let policy = common.policy.map(|path| format!("policy = \"{}\"\n", path.display()));
+        let policy = policy.unwrap_or_default();
         let mut text = format!(
             "node_id = {id}\nname = \"coordinator-{id}\"\ndata_dir = \"/data\"\nlisten = \"{}\"\n{join}\
              [tls]\nca = \"{}\"\ncertificate = \"{}\"\nkey = \"{}\"\n\
              [fleet]\nid = \"{}\"\nname = \"simulated\"\nrecovery_hpke = \"{}\"\nrecovery_signing = \"{}\"\n\
+             {policy}[retention]\ngrace_seconds = 1\n\
              [raft]\nsnapshot_every_entries = {}\nsnapshot_keep_entries = 10\n\
              [limits]\ndisk_reserve_bytes = 65536\n",
             address(id),

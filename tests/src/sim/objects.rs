@@ -51,6 +51,21 @@ impl Objects {
         Some(store.read(id).is_ok_and(|content| BundleId::of(&content) == *id))
     }
 
+    /// Flips a bit in every object of a bundle.
+    ///
+    /// # Panics
+    /// When the store in memory fails.
+    pub fn corrupt(&self, bundle: BundleId) {
+        let store = self.store.without_faults();
+        let names = store.list("").expect("it can be listed").into_iter().map(|object| object.name);
+        for name in names.filter(|name| name.contains(&bundle.to_string())) {
+            let mut content = store.read_range(&name, 0, usize::MAX).expect("readable").to_vec();
+            content[20] ^= 2;
+            store.delete(&name).expect("it can be deleted");
+            store.put_new(&name, content).expect("it can be written");
+        }
+    }
+
     /// The first object that holds these bytes.
     ///
     /// # Panics

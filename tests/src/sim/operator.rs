@@ -12,18 +12,21 @@ use agent::progress::NoProgress;
 use agent::restore::{Request, Run};
 use agent::sources::directory::restore::Directory;
 use agent::{OpenedPoint, Opener};
-use bundle::RecoverySecret;
+use bundle::{RecoverySecret, SigningKey};
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;
+use proto::v1::acts_client::ActsClient;
 use proto::v1::catalog_client::CatalogClient;
 use proto::v1::fleet_client::FleetClient as FleetService;
 use proto::v1::keys_client::KeysClient;
 use proto::{ApiError, v1};
-use proto_types::Sequence;
+use proto_types::{Code, Sequence};
 
+use super::checks::Checks;
 use super::net::{HostId, address};
 use super::oracle::{Acknowledged, Oracle};
+use super::retention::AcknowledgedHold;
 use super::snapshot;
 use super::trace::Trace;
 
@@ -32,6 +35,14 @@ use super::trace::Trace;
 pub enum Order {
     /// Register a cluster with this signing key.
     Register { cluster: String, signing_key: Vec<u8> },
+    /// Register a cluster without an agent, to tag the current history.
+    Mark(&'static str),
+    /// Commit this many log entries that change nothing.
+    Fill(u64),
+    /// Fail if a linearizable read at this coordinator shows this cluster.
+    RequireUnserved { node: HostId, cluster: &'static str },
+    /// Hold the cluster's newest backup for this long.
+    Hold { cluster: String, millis: u64 },
     /// Admit a coordinator that will be at this host.
     Add(HostId),
     /// Let a coordinator vote.
@@ -98,6 +109,10 @@ impl Desk {
     pub fn is_idle(&self) -> bool {
         self.lock().orders.is_empty()
     }
+    /// Stops the background reads.
+    pub fn stop_reading(&self) {
+        self.lock().clusters.clear();
+    }
     fn next(&self) -> Option<Order> {
         self.lock().orders.front().cloned()
     }
@@ -124,6 +139,8 @@ pub struct Admin {
     pub directory: PathBuf,
     /// Orders.
     pub desk: Desk,
+    /// The applied states.
+    pub checks: Checks,
     /// What was promised.
     pub oracle: Oracle,
     /// The log.
@@ -204,6 +221,72 @@ impl Admin {
                 });
                 let id = answer.await?.cluster.unwrap_or_default().cluster_id.to_vec();
                 return Ok(Done::Registered { cluster, id });
+            }
+            Order::Mark(name) => {
+                let key = SigningKey::generate(&*env.random).public();
+                let request = v1::RegisterClusterRequest {
+                    write_id,
+                    name: name.to_owned(),
+                    signing_key: key.as_bytes().to_vec().into(),
+                    ..v1::RegisterClusterRequest::default()
+                };
+                let answer = client.call("registering", |channel| {
+                    let request = request.clone();
+                    async move { FleetService::new(channel).register_cluster(request).await }
+                });
+                match answer.await {
+                    Err(error) if error.code() != Code::AlreadyExists => return Err(error),
+                    _ => {}
+                }
+            }
+            Order::Fill(count) => {
+                let write = move |_: u64| async move {
+                    let request = v1::ConfirmTimeRequest { write_id: Some(client.next_write_id()) };
+                    let answer = client.call("filling the log", |channel| {
+                        let request = request.clone();
+                        async move { FleetService::new(channel).confirm_time(request).await }
+                    });
+                    answer.await
+                };
+                // Concurrent writes take less simulated time.
+                for first in (0..count).step_by(16) {
+                    futures::future::try_join_all((first..count.min(first + 16)).map(write))
+                        .await?;
+                }
+            }
+            Order::RequireUnserved { node, cluster } => {
+                let limit = Duration::from_millis(500);
+                let delay = Duration::from_millis(10);
+                let policy = RetryPolicy {
+                    call_timeout: limit,
+                    total_timeout: limit,
+                    delay_min: delay,
+                    delay_max: delay,
+                };
+                let tls = self.tls.load().expect("the simulation's certificate");
+                let client = FleetClient::new(env.clone(), vec![address(node)], &tls, policy)?;
+                let answer = client.call("listing clusters", |channel| async move {
+                    FleetService::new(channel)
+                        .list_clusters(v1::ListClustersRequest::default())
+                        .await
+                });
+                if answer.await?.clusters.iter().any(|listed| listed.name == cluster) {
+                    self.oracle.fail(format!("invariant_r5: node-{node} served {cluster}"));
+                }
+            }
+            Order::Hold { cluster, millis } => {
+                let request = v1::HoldPointRequest {
+                    write_id,
+                    cluster_name: cluster.clone(),
+                    sequence: 0,
+                    until_ms: env.clock.now().as_millis() + millis,
+                };
+                let answer = client.call("holding a backup", |channel| {
+                    let request = request.clone();
+                    async move { ActsClient::new(channel).hold_point(request).await }
+                });
+                let v1::HoldPointResponse { sequence, until_ms } = answer.await?;
+                self.oracle.held(AcknowledgedHold { cluster, sequence, until_ms });
             }
             Order::Add(host) => {
                 let request = v1::AddNodeRequest {
@@ -312,7 +395,9 @@ impl Admin {
                 for sequence in sequences {
                     let Some(expected) = known.get(&sequence) else { continue };
                     let opened = self.open(&cluster, sequence, expected, client, env).await;
-                    if let Err(problem) = opened {
+                    // The retention oracle checks whether it could be pruned.
+                    let is_pruned = self.checks.was_pruned(&cluster, sequence);
+                    if let Some(problem) = opened.err().filter(|_| !is_pruned) {
                         self.oracle
                             .fail(format!("{cluster}@{sequence} was acknowledged: {problem}"));
                     }

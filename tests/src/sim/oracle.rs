@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto::v1;
 
+use super::retention::AcknowledgedHold;
 use super::trace::Trace;
 
 /// Files of a source, by name.
@@ -38,6 +39,7 @@ struct Inner {
     books: BTreeMap<String, Book>,
     failure: Option<String>,
     opened: u64,
+    holds: Vec<AcknowledgedHold>,
 }
 
 /// The book of all clients. Clones are the same.
@@ -123,6 +125,17 @@ impl Oracle {
     #[must_use]
     pub fn points(&self, cluster: &str) -> BTreeMap<u64, Acknowledged> {
         self.lock().books.get(cluster).map(|book| book.acknowledged.clone()).unwrap_or_default()
+    }
+
+    /// Records a hold that was acknowledged to a user.
+    pub fn held(&self, hold: AcknowledgedHold) {
+        self.lock().holds.push(hold);
+    }
+
+    /// All acknowledged holds.
+    #[must_use]
+    pub fn holds(&self) -> Vec<AcknowledgedHold> {
+        self.lock().holds.clone()
     }
 
     /// A point was opened and compared.

@@ -12,9 +12,12 @@ use agent::progress::NoProgress;
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::tls::TlsFiles;
+use proto::v1;
+use proto::v1::backup_client::BackupClient;
 use proto_types::Code;
 
 use super::oracle::{Files, Oracle};
+use super::retention::HOLDING_FINDING;
 use super::trace::Trace;
 
 /// In every file of a source, and in no file of a coordinator (invariant K1).
@@ -122,13 +125,21 @@ impl Site {
 }
 
 /// Backs up for ever.
-pub async fn back_up(site: Site, env: Env, oracle: Oracle, trace: Trace, seed: u64) -> AgentEnd {
+pub async fn back_up(
+    site: Site,
+    env: Env,
+    oracle: Oracle,
+    trace: Trace,
+    seed: u64,
+    has_holds: bool,
+) -> AgentEnd {
     let mut random = fastrand::Rng::with_seed(seed);
-    let mut engine = match engine(&site, &env) {
+    let (mut engine, client) = match engine(&site, &env) {
         Ok(engine) => engine,
         Err(error) => return AgentEnd::Refused(error),
     };
     let mut files = site.files();
+    let mut held = None;
     loop {
         tokio::time::sleep(Duration::from_millis(random.u64(200..3000))).await;
         let now = Duration::from_millis(env.clock.now().as_millis());
@@ -139,6 +150,13 @@ pub async fn back_up(site: Site, env: Env, oracle: Oracle, trace: Trace, seed: u
             Ok(point) => {
                 trace.note(format!("acknowledged {}@{}", site.cluster, point.sequence));
                 oracle.acknowledged(&site.cluster, &point, content);
+                if has_holds && random.u8(0..6) == 0 {
+                    let moved = move_hold(&client, held.replace(point.sequence), &point).await;
+                    trace.note(format!(
+                        "a finding holds {}@{}: {moved:?}",
+                        site.cluster, point.sequence
+                    ));
+                }
             }
             Err(error) => {
                 trace.note(format!("not backed up: {}: {error}", error.code()));
@@ -154,7 +172,39 @@ pub async fn back_up(site: Site, env: Env, oracle: Oracle, trace: Trace, seed: u
     }
 }
 
-fn engine(site: &Site, env: &Env) -> Result<Engine, String> {
+/// Clears the finding that holds backup `previous`, and raises one that holds `point`.
+async fn move_hold(
+    client: &FleetClient,
+    previous: Option<u64>,
+    point: &v1::Point,
+) -> Result<bool, Code> {
+    let finding = |sequence: u64| v1::Finding {
+        kind: HOLDING_FINDING.to_owned(),
+        subject: sequence.to_string(),
+        severity: v1::Severity::Warning.into(),
+        message: "simulated data loss".to_owned(),
+        held_points: vec![sequence],
+        ..v1::Finding::default()
+    };
+    let report = async |raise: Option<u64>, clear: Option<u64>| {
+        let request = v1::ReportFindingsRequest {
+            write_id: Some(client.next_write_id()),
+            epoch: point.epoch,
+            raise: raise.map(finding).into_iter().collect(),
+            clear: clear.map(finding).into_iter().collect(),
+            ask: true,
+        };
+        let answer = client.call("reporting findings", |channel| {
+            let request = request.clone();
+            async move { BackupClient::new(channel).report_findings(request).await }
+        });
+        answer.await.map(|answer| answer.holds_points).map_err(|error| error.code())
+    };
+    // A new fleet may not have reached the feature level yet.
+    Ok(report(None, previous).await? && report(Some(point.sequence), None).await?)
+}
+
+fn engine(site: &Site, env: &Env) -> Result<(Engine, Arc<FleetClient>), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let config = Config::load(&site.directory.join("agent.toml")).map_err(|e| text(&e))?;
     let home = Home::open(&config.state_dir, &*env.random).map_err(|e| text(&e))?;
@@ -163,5 +213,6 @@ fn engine(site: &Site, env: &Env) -> Result<Engine, String> {
     let policy = RetryPolicy::default();
     let client = FleetClient::new(env.clone(), config.coordinators.clone(), &tls, policy);
     let client = client.map_err(|e| text(&e))?;
-    Engine::new(config, env.clone(), home, client, recovery).map_err(|e| text(&e))
+    let engine = Engine::new(config, env.clone(), home, client.clone(), recovery);
+    Ok((engine.map_err(|e| text(&e))?, client))
 }

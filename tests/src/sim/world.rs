@@ -19,6 +19,7 @@ use super::net::{HostId, Network, STEP, address};
 use super::objects::{self, Objects};
 use super::operator::{Admin, Desk, Done, Order, operate};
 use super::oracle::Oracle;
+use super::retention::{RetentionPolicy, has_backup};
 use super::trace::{self, Trace};
 use super::workload::{AgentEnd, Site, back_up};
 use crate::pki::Pki;
@@ -29,6 +30,8 @@ const OPERATOR: HostId = 200;
 const AGENTS: HostId = 20;
 /// Coordinators that a fleet may have had in all.
 pub const MEMBERS_MAX: HostId = 9;
+
+const POLICY_FILE: &str = "policy.yaml";
 
 /// An agent's host.
 pub struct Agent {
@@ -66,9 +69,14 @@ pub struct World {
     pub rotten: BTreeSet<(NodeId, BundleId)>,
     /// Half of the fleets have one.
     pub objects: Option<Objects>,
+    /// The retention policy of all clusters.
+    pub policy: Option<RetentionPolicy>,
+    /// Coordinators that stopped because their history diverged.
+    pub diverged: BTreeSet<HostId>,
+    /// Log entries between two snapshots.
+    pub snapshot_every: u64,
     operator: Host<()>,
     seeds: Vec<HostId>,
-    snapshot_every: u64,
     fleet: FleetId,
     recovery: RecoverySecret,
     recovery_file: PathBuf,
@@ -89,21 +97,18 @@ fn place() -> TempDir {
 }
 
 impl World {
-    /// A new fleet: coordinators and operator started, clusters about to be registered.
+    /// A new fleet: coordinators and operator started, clusters about to be registered. The seed
+    /// chooses the number of coordinators unless `members` is set.
     ///
     /// # Panics
     /// When files cannot be made.
     #[must_use]
-    pub fn new(seed: u64, is_printed: bool) -> Self {
-        Self::of(seed, is_printed, None)
-    }
-
-    /// The same with so many coordinators.
-    ///
-    /// # Panics
-    /// When files cannot be made.
-    #[must_use]
-    pub fn of(seed: u64, is_printed: bool, members: Option<HostId>) -> Self {
+    pub fn new(
+        seed: u64,
+        is_printed: bool,
+        members: Option<HostId>,
+        policy: Option<RetentionPolicy>,
+    ) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let place = place();
         let trace = Trace::new(&place.path().display().to_string(), is_printed);
@@ -113,6 +118,10 @@ impl World {
         let recovery = RecoverySecret::generate(&source);
         let recovery_file = place.path().join("recovery.pub");
         std::fs::write(&recovery_file, recovery.public().to_text()).expect("a file can be made");
+        if let Some(policy) = policy {
+            trace.note(format!("{policy:?}"));
+            std::fs::write(place.path().join(POLICY_FILE), policy.to_yaml()).expect("written");
+        }
         let usual = if random.u8(0..4) == 0 { 5 } else { 3 };
         let members = members.unwrap_or(usual);
         let objects = random.bool().then(|| Objects::new(random.u64(..)));
@@ -122,7 +131,9 @@ impl World {
             network: Network::new(random.u64(..)),
             members: BTreeMap::new(),
             agents: Vec::new(),
-            checks: Checks::new(oracle.clone()),
+            checks: Checks::new(oracle.clone(), policy),
+            policy,
+            diverged: BTreeSet::new(),
             desk: Desk::default(),
             rotten: BTreeSet::new(),
             operator: Host::new(OPERATOR, "admin", Network::new(0), 0),
@@ -149,7 +160,9 @@ impl World {
 
     /// Adds a coordinator with an empty disk, and starts it.
     pub fn add_member(&mut self, id: HostId) {
+        let policy = self.policy.map(|_| self.place.path().join(POLICY_FILE));
         let common = Common {
+            policy: policy.as_deref(),
             fleet: self.fleet,
             recovery: self.recovery.public(),
             pki: &self.pki,
@@ -190,6 +203,7 @@ impl World {
             recovery: self.recovery.to_text().to_string(),
             directory: self.place.path().join("restored"),
             desk: self.desk.clone(),
+            checks: self.checks.clone(),
             oracle: self.oracle.clone(),
             trace: self.trace.clone(),
         };
@@ -260,7 +274,13 @@ impl World {
         while let Some(one) = self.desk.done() {
             match &one {
                 Done::Registered { cluster, id } => self.registered(cluster, id),
-                Done::Failed(order @ (Order::Register { .. } | Order::ConfirmTime), _) => {
+                Done::Failed(
+                    order @ (Order::Register { .. }
+                    | Order::Mark(_)
+                    | Order::Fill(_)
+                    | Order::ConfirmTime),
+                    _,
+                ) => {
                     self.desk.order(order.clone());
                 }
                 _ => {}
@@ -277,6 +297,13 @@ impl World {
         self.checks.ended(NodeId::new(id.into()));
         // The process has died, the machine lives on.
         member.disk.crash(Loss::Nothing);
+        if why.contains("history has diverged") {
+            self.diverged.insert(id);
+            if !self.checks.is_forked() {
+                self.oracle
+                    .fail(format!("invariant_r5: node-{id} stopped without a rollback: {why}"));
+            }
+        }
         member.is_retired = why.contains("was removed from the fleet");
         member.starts_at = (!member.is_retired).then_some(self.now + 2000);
     }
@@ -303,7 +330,10 @@ impl World {
                     (agent.site.clone(), self.oracle.clone(), self.trace.clone());
                 let seed = self.random.u64(..);
                 trace.note(format!("{} is started", agent.host.name));
-                agent.host.start(self.now, move |env| back_up(site, env, oracle, trace, seed));
+                let has_holds = self.policy.is_some_and(|policy| policy.has_holds);
+                agent
+                    .host
+                    .start(self.now, move |env| back_up(site, env, oracle, trace, seed, has_holds));
             }
             None => {}
         }
@@ -353,11 +383,13 @@ impl World {
     pub fn open_points(&mut self) {
         let clusters: BTreeSet<String> =
             self.agents.iter().map(|agent| agent.site.cluster.clone()).collect();
+        let Some(newest) = self.checks.newest() else { return };
         for cluster in clusters {
-            let points: Vec<u64> = self.oracle.points(&cluster).into_keys().collect();
+            let mut points: Vec<u64> = self.oracle.points(&cluster).into_keys().collect();
+            points.retain(|it| self.policy.is_none() || has_backup(&newest.state, &cluster, *it));
             let mut sequences: BTreeSet<u64> =
                 points.first().into_iter().chain(points.last()).copied().collect();
-            sequences.insert(points[self.random.usize(..points.len())]);
+            sequences.extend(self.random.choice(&points));
             let sequences = sequences.into_iter().collect();
             self.desk.order(Order::Open { cluster, sequences });
         }

@@ -1,0 +1,129 @@
+//! Retention in simulated fleets: a random policy, and an oracle for pruning (invariants B2 and B6). The
+//! oracle follows `docs/retention.md` and shares no code with the product's rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coordinator_core::{PointRow, ProofState, Scope, State};
+
+/// The kind of finding with which a simulated agent holds a backup. Its subject is the backup's number.
+pub const HOLDING_FINDING: &str = "simulated-loss";
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// The policy of all clusters in a fleet.
+#[derive(Debug, Clone, Copy)]
+pub struct RetentionPolicy {
+    last: usize,
+    /// The `within` rule, in seconds.
+    pub within: u64,
+    hourly: usize,
+    /// Whether users and agents hold backups. Without holds, and without `hourly`, no old backup stays.
+    pub has_holds: bool,
+}
+
+/// A hold that was acknowledged to a user.
+#[derive(Debug, Clone)]
+pub struct AcknowledgedHold {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The backup's number.
+    pub sequence: u64,
+    /// Log time at which the hold expires.
+    pub until_ms: u64,
+}
+
+impl RetentionPolicy {
+    /// Draws a policy that prunes within seconds.
+    pub fn random(random: &mut fastrand::Rng, has_holds: bool) -> Self {
+        let hourly = if has_holds { random.usize(0..=3) } else { 0 };
+        Self { last: random.usize(1..=3), within: random.u64(1..=5), hourly, has_holds }
+    }
+
+    /// Returns the policy file.
+    #[must_use]
+    pub fn to_yaml(self) -> String {
+        let Self { last, within, hourly, .. } = self;
+        let hourly = if hourly > 0 { format!(", hourly: {hourly}") } else { String::new() };
+        format!(
+            "version: 1\npolicies:\n  - name: all\n    clusters: {{}}\n    \
+             keep: {{last: {last}, within: {within}s{hourly}}}\n"
+        )
+    }
+
+    /// Returns the rule that keeps `point`. `all` are the cluster's backups, oldest first.
+    fn rule_keeping(self, point: &PointRow, all: &[&PointRow]) -> Option<&'static str> {
+        let time = |point: &PointRow| point.committed.as_millis();
+        if all.iter().filter(|other| other.sequence > point.sequence).count() < self.last {
+            return Some("last");
+        }
+        if time(all.last()?) - time(point) <= self.within * 1000 {
+            return Some("within");
+        }
+        // `hourly` prefers complete backups, which this oracle does not model.
+        if all.iter().flat_map(|it| &it.proofs).any(|proof| proof.state != ProofState::Proved) {
+            return None;
+        }
+        let newest_by_hour: BTreeMap<_, _> =
+            all.iter().map(|it| (time(it) / HOUR_MS, it.sequence)).collect();
+        let is_newest =
+            newest_by_hour.values().rev().take(self.hourly).any(|it| *it == point.sequence);
+        let is_oldest = newest_by_hour.len() < self.hourly && all[0].sequence == point.sequence;
+        (is_newest || is_oldest).then_some("hourly")
+    }
+}
+
+/// Checks the backups that were pruned between two states, and returns their number.
+///
+/// More backups never make a rule keep an older one, so the rules can be evaluated on the backups of
+/// both states together.
+///
+/// # Errors
+/// Describes a backup that had to stay.
+pub fn invariant_b2_pruning_is_allowed(
+    policy: Option<RetentionPolicy>,
+    before: &State,
+    after: &State,
+) -> Result<u64, String> {
+    let mut pruned = 0;
+    for cluster in before.clusters() {
+        let held_in = |state: &State| -> BTreeSet<String> {
+            let keys = state.findings_of(Scope::Cluster(cluster.id)).map(|(key, _)| key);
+            keys.filter(|key| key.kind == HOLDING_FINDING).map(|key| key.subject.clone()).collect()
+        };
+        let is_gone = |point: &&PointRow| after.point(&cluster.id, point.sequence).is_none();
+        for point in before.points(&cluster.id).filter(is_gone) {
+            let added = after.points(&cluster.id).filter(|it| it.sequence > cluster.head.sequence);
+            let all: Vec<_> = before.points(&cluster.id).chain(added).collect();
+            let number = point.sequence.get().to_string();
+            let is_held = held_in(before).contains(&number) && held_in(after).contains(&number);
+            let reason = match policy {
+                None => Some("no policy"),
+                Some(_) if is_held => Some("held by a finding"),
+                Some(policy) => policy.rule_keeping(point, &all),
+            };
+            if let Some(reason) = reason {
+                let name = &cluster.name;
+                return Err(format!(
+                    "invariant_b2: {name}@{number} was pruned and had to stay: {reason}"
+                ));
+            }
+            pruned += 1;
+        }
+    }
+    Ok(pruned)
+}
+
+/// Checks that every backup with an unexpired hold exists.
+#[must_use]
+pub fn invariant_b2_held_backups_stay(holds: &[AcknowledgedHold], state: &State) -> Option<String> {
+    let mut active = holds.iter().filter(|hold| hold.until_ms > state.log_time().as_millis());
+    let broken = active.find(|hold| !has_backup(state, &hold.cluster, hold.sequence))?;
+    Some(format!("invariant_b2: {}@{} was pruned while held", broken.cluster, broken.sequence))
+}
+
+/// Whether a state has this backup.
+#[must_use]
+pub fn has_backup(state: &State, cluster: &str, sequence: u64) -> bool {
+    let sequence = proto_types::Sequence::new(sequence);
+    state.cluster_named(cluster).is_some_and(|row| state.point(&row.id, sequence).is_some())
+}
