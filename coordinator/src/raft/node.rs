@@ -11,6 +11,7 @@ use bytes::Bytes;
 use coordinator_core::{
     Actor, Command, Outcome, Request, Revocations, Sender, State, Voters, When, codec,
 };
+use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{InitializeError, LinearizableReadError, RaftError};
 use openraft::raft::AppendEntriesResponse;
@@ -265,7 +266,13 @@ impl RaftNode {
     }
 
     /// A linearizable view: of a moment after this call began, confirmed by a quorum.
-    pub(crate) async fn read(&self) -> Result<Published, ApiError> {
+    pub(crate) fn read(&self) -> BoxFuture<'_, Result<Published, ApiError>> {
+        Box::pin(self.read_unboxed())
+    }
+
+    // `read`, `propose` and `propose_here` return boxed futures. Otherwise the compiler proves for each of
+    // their many callers that openraft's and tonic's futures are `Send`, which dominates the build time.
+    async fn read_unboxed(&self) -> Result<Published, ApiError> {
         let index = self
             .through_leader("read", Code::Unavailable, |leader| async move {
                 match leader {
@@ -297,7 +304,14 @@ impl RaftNode {
     /// Has a request committed and applied, by this node or through the leader; answered with
     /// its outcome and index. Repeats go on through a leader change, which is safe because a
     /// request carries its session and number, or is the same done twice as done once.
-    pub(crate) async fn propose(&self, request: Request) -> Result<(Outcome, LogIndex), ApiError> {
+    pub(crate) fn propose(
+        &self,
+        request: Request,
+    ) -> BoxFuture<'_, Result<(Outcome, LogIndex), ApiError>> {
+        Box::pin(self.propose_unboxed(request))
+    }
+
+    async fn propose_unboxed(&self, request: Request) -> Result<(Outcome, LogIndex), ApiError> {
         let stopping = self.stopping.read().await;
         if *stopping {
             return Err(ApiError::new(
@@ -345,7 +359,14 @@ impl RaftNode {
     }
 
     /// On the leader: stamps the time and commits. Refused by any other node.
-    pub(crate) async fn propose_here(
+    pub(crate) fn propose_here(
+        &self,
+        request: Request,
+    ) -> BoxFuture<'_, Result<(Outcome, LogIndex), ApiError>> {
+        Box::pin(self.propose_here_unboxed(request))
+    }
+
+    async fn propose_here_unboxed(
         &self,
         request: Request,
     ) -> Result<(Outcome, LogIndex), ApiError> {
