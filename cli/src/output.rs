@@ -180,13 +180,18 @@ impl Screen {
 pub struct Rows {
     /// The head, then the rows.
     cells: Vec<Vec<String>>,
+    /// For each of `cells`, the lines to print below it.
+    details: Vec<String>,
 }
 
 impl Rows {
     /// An empty table with these column names.
     #[must_use]
     pub fn new(head: &[&str]) -> Self {
-        Self { cells: vec![head.iter().map(|name| (*name).to_owned()).collect()] }
+        Self {
+            cells: vec![head.iter().map(|name| (*name).to_owned()).collect()],
+            details: vec![String::new()],
+        }
     }
 
     /// Adds a row. No cell has a line end of its own, whatever it was made of.
@@ -194,6 +199,15 @@ impl Rows {
         let mut row: Vec<String> = cells.into_iter().map(|cell| plain(&cell.to_string())).collect();
         row.resize(self.cells[0].len(), String::new());
         self.cells.push(row);
+        self.details.push(String::new());
+    }
+
+    /// Adds lines, each ending in a newline, to print unchanged below the last row. Do not split the rendered
+    /// table to insert them: on a terminal, a row can take any number of lines.
+    pub fn push_details(&mut self, lines: &str) {
+        if let Some(details) = self.details.last_mut() {
+            details.push_str(lines);
+        }
     }
 
     /// Whether there is no row.
@@ -206,13 +220,13 @@ impl Rows {
     /// each row is one line.
     #[must_use]
     pub fn render(&self) -> String {
-        fit::table(&self.cells, columns().map(usize::from))
+        fit::table(&self.cells, &self.details, columns().map(usize::from))
     }
 
     /// The same with each row on one line, also on a terminal: for values that people copy.
     #[must_use]
     pub fn render_unbroken(&self) -> String {
-        fit::table(&self.cells, None)
+        fit::table(&self.cells, &self.details, None)
     }
 }
 

@@ -149,6 +149,8 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     assert_eq!(shown[0]["complete"], true, "{shown}");
     let copies = shown[0]["copies"].as_array().expect("a list");
     assert_eq!(copies.len(), 2, "{shown}");
+    let table = async |width| tests::terminal::output(&second, &["cluster", "erased"], width).await;
+    tests::terminal::same_rows(table).await.unwrap_or_else(|why| panic!("{why}"));
     // The other cluster lost nothing, also after a start from what is left of the log.
     inside.stop_all().await;
     inside.start_all().await;

@@ -100,6 +100,7 @@ mod start;
 mod status;
 mod story;
 mod summary;
+mod terminal_tables;
 mod tidy;
 mod time;
 mod units;

@@ -41,6 +41,7 @@ pub mod sim;
 pub mod skip;
 pub mod story;
 pub mod sweep;
+pub mod terminal;
 pub mod tmpfs;
 pub mod traced;
 pub mod tree;

@@ -21,20 +21,32 @@ const PARTED_ROWS_MAX: usize = 50;
 /// The head, then the rows; all equally long.
 type Cells = [Vec<String>];
 
-/// A table in so many columns of a terminal, or as it is.
-pub(super) fn table(cells: &Cells, room: Option<usize>) -> String {
+/// Lays out a table for a terminal that is `room` columns wide, or with one line per row. `details` has the lines to
+/// print below each of `cells`.
+pub(super) fn table(cells: &Cells, details: &[String], room: Option<usize>) -> String {
     let all: Vec<usize> = (0..cells[0].len()).collect();
     let whole = made(cells, &all);
     let widths: Vec<usize> =
         whole.column_max_content_widths().into_iter().map(usize::from).collect();
-    let Some(room) = room.filter(|room| width(&widths) > *room) else { return lines(&whole) };
-    let narrowed = |word_max| narrowed(cells, &widths, word_max, room);
+    let Some(room) = room.filter(|room| width(&widths) > *room) else {
+        // Cells contain no newlines, so each line is one row.
+        return with_details(lines(&whole).split_inclusive('\n').map(str::to_owned), details);
+    };
+    let narrowed = |word_max| {
+        let widths = narrowed(cells, &widths, word_max, room)?;
+        Some(with_details(cells.chunks(1).map(|row| in_widths(made(row, &all), &widths)), details))
+    };
     let has_sentences = cells.iter().flatten().any(|cell| is_sentence(cell) || is_command(cell));
-    let fitted = narrowed(usize::MAX).or_else(|| match has_sentences {
+    let has_details = details.iter().any(|lines| !lines.is_empty());
+    let fitted = narrowed(usize::MAX).or_else(|| match has_sentences || has_details {
         true => None,
         false => in_parts(cells, &widths, room).or_else(|| narrowed(PIECE_MIN)),
     });
-    fitted.unwrap_or_else(|| cards(cells, room))
+    fitted.unwrap_or_else(|| cards(cells, details, room))
+}
+
+fn with_details(rows: impl Iterator<Item = String>, details: &[String]) -> String {
+    rows.zip(details).map(|(row, details)| row + details).collect()
 }
 
 fn made(cells: &Cells, columns: &[usize]) -> Table {
@@ -60,8 +72,8 @@ fn longest_word(cell: &str) -> usize {
     cell.split(' ').map(|word| word.chars().count()).max().unwrap_or(0)
 }
 
-/// With the widest columns broken at blanks, and in words longer than `word_max`.
-fn narrowed(cells: &Cells, widths: &[usize], word_max: usize, room: usize) -> Option<String> {
+/// Column widths that fit when the widest columns wrap at spaces, and within words longer than `word_max`.
+fn narrowed(cells: &Cells, widths: &[usize], word_max: usize, room: usize) -> Option<Vec<usize>> {
     let least = |cell: &String| match cell.chars().count() {
         length if length <= SHORT || is_command(cell) => length,
         _ if is_sentence(cell) => longest_word(cell).max(SENTENCE_MIN),
@@ -74,7 +86,7 @@ fn narrowed(cells: &Cells, widths: &[usize], word_max: usize, room: usize) -> Op
         let at = all.iter().filter(|at| widths[**at] > least[**at]).max_by_key(|at| widths[**at]);
         widths[*at?] -= 1;
     }
-    Some(in_widths(made(cells, &all), &widths))
+    Some(widths)
 }
 
 fn in_widths(mut table: Table, widths: &[usize]) -> String {
@@ -104,7 +116,7 @@ fn in_parts(cells: &Cells, widths: &[usize], room: usize) -> Option<String> {
 }
 
 /// Each row by itself, with a line for each cell. What cannot be broken runs on, and can be copied.
-fn cards(cells: &Cells, room: usize) -> String {
+fn cards(cells: &Cells, details: &[String], room: usize) -> String {
     let head = &cells[0];
     let label = head.iter().map(|name| name.chars().count()).max().unwrap_or(0);
     let room = room.saturating_sub(label + GAP);
@@ -115,13 +127,14 @@ fn cards(cells: &Cells, room: usize) -> String {
             in_widths(table, &[label, room.max(longest_word(cell))])
         }
     };
-    let card = |row: &Vec<String>| {
+    let card = |(row, details): (&Vec<String>, &String)| {
         head.iter().zip(row).filter(|(_, cell)| !cell.is_empty()).map(line).collect::<String>()
+            + details
     };
     if cells.len() == 1 {
-        table(cells, None)
+        table(cells, details, None)
     } else {
-        cells[1..].iter().map(card).collect::<Vec<_>>().join("\n")
+        cells.iter().zip(details).skip(1).map(card).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -132,7 +145,7 @@ mod tests {
     fn fitted(rows: &[&str], room: usize) -> String {
         let cells: Vec<Vec<String>> =
             rows.iter().map(|row| row.split('|').map(str::to_owned).collect()).collect();
-        table(&cells, Some(room))
+        table(&cells, &vec![String::new(); cells.len()], Some(room))
     }
 
     #[test]

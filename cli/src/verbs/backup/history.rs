@@ -432,15 +432,12 @@ impl HistoryView {
                     state.size.map(|size| ByteCount::new(size).to_string()).unwrap_or_default(),
                     state.command.clone().unwrap_or_default(),
                 ]);
+                rows.push_details(&beneath(&state.told, 4));
+                if let Some(caveat) = &state.caveat {
+                    rows.push_details(&format!("    ({})\n", plain(caveat)));
+                }
             }
-            let rows = rows.render();
-            let mut rows = rows.split_inclusive('\n');
-            text.extend(rows.next());
-            for (row, state) in rows.zip(&item.states) {
-                text.push_str(row);
-                text.push_str(&beneath(&state.told, 4));
-                text.extend(state.caveat.iter().map(|caveat| format!("    ({})\n", plain(caveat))));
-            }
+            text.push_str(&rows.render());
             text.push('\n');
         }
         text.push_str(&format!("{} searched\n", count(self.points as u64, "point")));

@@ -1,0 +1,106 @@
+//! Compares a command's output in a pseudo-terminal with its piped output.
+
+use std::process::Command;
+
+use crate::cli::{Cli, forget_settings};
+
+/// The terminal widths that are tested.
+pub const WIDTHS: [u16; 4] = [60, 80, 120, 200];
+/// A live fleet changes between two runs, so a difference must persist to count.
+const ATTEMPTS: usize = 5;
+/// Shorter words are never wrapped.
+const WRAPPED_WORD_MIN: usize = 16;
+
+/// Runs a command and returns its standard output: from a pseudo-terminal of this width, or from a pipe.
+///
+/// # Panics
+/// When the command prints nothing.
+pub async fn output(cli: &Cli, arguments: &[&str], width: Option<u16>) -> String {
+    let mut command = cli.command_for_people(arguments);
+    if let Some(width) = width {
+        let words = std::iter::once(command.get_program()).chain(command.get_args());
+        let words: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();
+        let line = format!("stty cols {width} rows 24; exec {} 2>/dev/null", words.join(" "));
+        command = Command::new("script");
+        command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh");
+        forget_settings(&mut command);
+    }
+    let done = Cli::finish(command).await;
+    assert!(!done.stdout.is_empty(), "{arguments:?} at {width:?}: {}", done.stderr);
+    done.stdout.replace("\r\n", "\n")
+}
+
+/// Checks that `run` shows the same rows at every width as with `None`, a pipe. Returns the piped output.
+///
+/// # Errors
+/// The difference, with both outputs.
+pub async fn same_rows(mut run: impl AsyncFnMut(Option<u16>) -> String) -> Result<String, String> {
+    let mut piped = run(None).await;
+    for width in WIDTHS {
+        for attempt in 1..=ATTEMPTS {
+            let shown = run(Some(width)).await;
+            match compare(&piped, &shown) {
+                Ok(()) => break,
+                Err(why) if attempt == ATTEMPTS => {
+                    return Err(format!("{width} columns: {why}\n{shown}\npiped:\n{piped}"));
+                }
+                Err(_) => piped = run(None).await,
+            }
+        }
+    }
+    Ok(piped)
+}
+
+/// Splits a line of piped output into its cells.
+pub fn cells(line: &str) -> impl Iterator<Item = &str> {
+    line.split("  ").map(str::trim).filter(|cell| !cell.is_empty())
+}
+
+/// The words of a text. Short numbers such as ages and free space change by themselves, so they are all `#`.
+fn words(text: &str) -> Vec<&str> {
+    let is_number = |word: &str| {
+        word.len() < 8
+            && word.trim_start_matches(['+', '-']).starts_with(|c: char| c.is_ascii_digit())
+    };
+    text.split_whitespace().map(|word| if is_number(word) { "#" } else { word }).collect()
+}
+
+/// Removes a word from a list, or else the pieces into which a narrow column wrapped it.
+fn remove_word(word: &str, list: &mut Vec<&str>) -> bool {
+    if let Some(at) = list.iter().position(|found| *found == word) {
+        list.remove(at);
+        return true;
+    }
+    let pieces = list.iter().enumerate();
+    let pieces =
+        pieces.filter(|(_, piece)| piece.len() >= WRAPPED_WORD_MIN && word.starts_with(**piece));
+    let Some((at, _)) = pieces.max_by_key(|(_, piece)| piece.len()) else { return false };
+    let rest = &word[list.remove(at).len()..];
+    remove_word(words(rest)[0], list)
+}
+
+/// A terminal may wrap cells and repeat headers and first columns, but must not lose or repeat anything else.
+fn compare(piped: &str, shown: &str) -> Result<(), String> {
+    let mut extra = words(shown);
+    if let Some(word) = words(piped).into_iter().find(|word| !remove_word(word, &mut extra)) {
+        return Err(format!("{word:?} is missing"));
+    }
+    let rows = piped.lines().filter(|line| !line.starts_with(' ') && cells(line).count() > 1);
+    let first_column: Vec<&str> =
+        rows.flat_map(|line| cells(line).take(1)).flat_map(words).collect();
+    let is_header = |word: &str| word.chars().all(|c| c.is_ascii_uppercase());
+    if let Some(word) = extra.iter().find(|word| !is_header(word) && !first_column.contains(word)) {
+        return Err(format!("{word:?} is repeated"));
+    }
+    // Commands and the indented lines below a row are never wrapped, and keep their order.
+    let mut rest = shown;
+    for line in piped.lines() {
+        let command = cells(line).find(|cell| cell.starts_with("strongroom "));
+        let is_detail =
+            line.strip_prefix("    ").is_some_and(|text| text.starts_with(['+', '-', '(']));
+        let Some(text) = command.or(is_detail.then_some(line)) else { continue };
+        let found = rest.split_once(text).ok_or(format!("{text:?} is wrapped or out of order"))?;
+        rest = found.1;
+    }
+    Ok(())
+}
