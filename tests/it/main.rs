@@ -26,6 +26,7 @@ mod containers;
 mod copied;
 mod damage;
 mod dashboards;
+mod dashboards_no_data;
 mod dev;
 mod enroll;
 mod erasure;

@@ -1,0 +1,75 @@
+//! A Grafana tile without data is never green and never blank. Grafana gives such a tile the color of its lowest
+//! threshold, unless a value mapping matches `null`.
+
+use serde_json::Value;
+use tests::cli::Problems;
+use tests::grafana::{dashboards, panels};
+use tests::prometheus::list;
+
+const NO_DATA_COLORS: [&str; 2] = ["#6e6e6e", "red"];
+
+fn check_mappings(place: &str, mappings: &Value) -> Result<(), String> {
+    let matches_null = |mapping: &&Value| {
+        mapping["type"] == "special" && mapping["options"]["match"] == "null+nan"
+    };
+    let mapping = list(mappings).iter().find(matches_null);
+    let result =
+        &mapping.ok_or(format!("{place}: no mapping for null and NaN"))?["options"]["result"];
+    let has_text = result["text"].as_str().is_some_and(|text| text.starts_with("no "));
+    let has_color = NO_DATA_COLORS.iter().any(|color| result["color"] == *color);
+    (has_text && has_color).then_some(()).ok_or(format!("{place}: shows {result} without data"))
+}
+
+/// A tile that shows the name of a series ignores mapped text, so its query must always return a series.
+fn check_fallback_series(place: &str, target: &Value) -> Result<(), String> {
+    let label = target["legendFormat"].as_str().unwrap_or_default().trim_matches(['{', '}']);
+    let fallback = format!(" or on () label_replace(vector(0), \"{label}\", \"no ");
+    let has_fallback = target["expr"].as_str().is_some_and(|query| query.contains(&fallback));
+    has_fallback.then_some(()).ok_or(format!("{place}: blank without data"))
+}
+
+#[test]
+fn dashboards_without_data_are_never_green_or_blank() {
+    let mut problems = Problems::default();
+    for (name, dashboard) in dashboards() {
+        for panel in panels(&dashboard) {
+            let place = format!("{name}/{}", panel["title"]);
+            let defaults = &panel["fieldConfig"]["defaults"];
+            match panel["type"].as_str().expect("a type") {
+                "row" | "timeseries" => {}
+                "table" => {
+                    assert!(
+                        defaults["custom"]["cellOptions"].is_null(),
+                        "{place}: colors every cell"
+                    );
+                    for column in list(&panel["fieldConfig"]["overrides"]) {
+                        let properties = list(&column["properties"]);
+                        let property = |id: &str| properties.iter().find(|found| found["id"] == id);
+                        if property("custom.cellOptions").is_some() {
+                            let mappings =
+                                property("mappings").map_or(&Value::Null, |found| &found["value"]);
+                            let place = format!("{place}/{}", column["matcher"]["options"]);
+                            problems.note(check_mappings(&place, mappings));
+                        }
+                    }
+                }
+                _ => {
+                    problems.note(check_mappings(&place, &defaults["mappings"]));
+                    let lowest_color = &defaults["thresholds"]["steps"][0]["color"];
+                    for target in list(&panel["targets"]) {
+                        let has_default =
+                            target["expr"].as_str().is_some_and(|q| q.contains("vector("));
+                        assert!(
+                            !has_default || lowest_color != "green",
+                            "{place}: its default is green"
+                        );
+                        if panel["options"]["textMode"] == "name" {
+                            problems.note(check_fallback_series(&place, target));
+                        }
+                    }
+                }
+            }
+        }
+    }
+    problems.assert_none();
+}
