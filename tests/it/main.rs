@@ -36,6 +36,7 @@ mod fleet_restore;
 mod founding;
 mod full_run;
 mod grpc_clients;
+mod grpc_frozen;
 mod grpc_lists;
 mod grpc_watch;
 mod history;

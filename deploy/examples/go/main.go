@@ -15,9 +15,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 )
+
+const timeout = 10 * time.Second // a healthy coordinator answers a watch at least every 5 seconds
 
 var after *pb.ReadInfo // the place in the log up to which all is known
 
@@ -26,13 +27,18 @@ func follow(fleetID, dir, address string) error {
 	own, errOwn := tls.LoadX509KeyPair(dir+"/operator.pem", dir+"/operator.key")
 	config := &tls.Config{ServerName: "coordinator." + fleetID + ".strongroom.internal", RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{own}}
 	config.RootCAs.AppendCertsFromPEM(ca)
-	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(credentials.NewTLS(config)), grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second}))
+	conn, err := grpc.NewClient(address, grpc.WithTransportCredentials(credentials.NewTLS(config)))
 	if err = errors.Join(errCA, errOwn, err); err != nil {
 		log.Fatal(err)
 	}
 	defer conn.Close()
+	// Cancels the current call when the coordinator is silent for too long.
+	ctx, cancel := context.WithCancel(context.Background())
+	watchdog := time.AfterFunc(timeout, cancel)
+	defer cancel()
+	defer watchdog.Stop()
 	if after == nil {
-		page, err := pb.NewFleetClient(conn).ListClusterStatuses(context.Background(), &pb.ListClusterStatusesRequest{Order: pb.ClusterOrder_CLUSTER_ORDER_OLDEST_PROVED, PageSize: 10})
+		page, err := pb.NewFleetClient(conn).ListClusterStatuses(ctx, &pb.ListClusterStatusesRequest{Order: pb.ClusterOrder_CLUSTER_ORDER_OLDEST_PROVED, PageSize: 10})
 		if err != nil {
 			return err
 		}
@@ -41,9 +47,11 @@ func follow(fleetID, dir, address string) error {
 		}
 		after = page.Read
 	}
-	watch, err := pb.NewUpdatesClient(conn).Watch(context.Background(), &pb.WatchRequest{After: after})
+	watchdog.Reset(timeout)
+	watch, err := pb.NewUpdatesClient(conn).Watch(ctx, &pb.WatchRequest{After: after})
 	for err == nil {
 		var answer *pb.WatchResponse
+		watchdog.Reset(timeout)
 		if answer, err = watch.Recv(); err == nil {
 			for _, update := range answer.Updates {
 				if point := update.GetPoint(); point != nil {
