@@ -334,7 +334,8 @@ impl LocalAgent for Local {
                 }
             };
             let result = local.back_up(&mut engine, request, progress).await;
-            let EngineStatus { incomplete, is_unconfirmed, .. } = engine.status();
+            let EngineStatus { incomplete, read_failures, is_unconfirmed, .. } = engine.status();
+            let incomplete = [vec![incomplete], read_failures].concat().join("; ");
             // Who hears of the end may ask again at once.
             drop((engine, asked));
             let message = match &result {

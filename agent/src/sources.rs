@@ -330,6 +330,12 @@ pub trait Source: Send + Sync {
         Ok(Proof::default())
     }
 
+    /// Explains why reading failed, if the source knows more than its [`Trouble`] says. The text may contain item
+    /// names or secrets, so it must stay on this machine (invariant K1).
+    fn read_failure(&self) -> Option<String> {
+        None
+    }
+
     /// Ends what still runs for it, before it returns: the backup is over, or was interrupted. In that case another
     /// thread may be reading, and the program ends without waiting for that one. Waits for nothing.
     fn close(&self) {}

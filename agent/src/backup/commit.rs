@@ -320,7 +320,15 @@ impl Run<'_> {
             true => None,
             false => Some(Box::new(self.remember(Some(manifest), manifest, notes))),
         };
-        Ok(Outcome { point, previous, troubles, has_missed: false, keep, change: None })
+        Ok(Outcome {
+            point,
+            previous,
+            troubles,
+            has_missed: false,
+            read_failures: Vec::new(),
+            keep,
+            change: None,
+        })
     }
 
     /// Takes over an acknowledged point.
@@ -367,7 +375,15 @@ impl Run<'_> {
             }
             remember();
         };
-        Outcome { point, previous, troubles, has_missed: false, keep: Some(Box::new(keep)), change }
+        Outcome {
+            point,
+            previous,
+            troubles,
+            has_missed: false,
+            read_failures: Vec::new(),
+            keep: Some(Box::new(keep)),
+            change,
+        }
     }
 
     /// Writes what changed of the hints, with the manifest they now belong to.

@@ -71,6 +71,8 @@ pub struct EngineStatus {
     pub cluster: Option<ClusterId>,
     /// What the last backup could not take, by source; empty: it is whole. No paths.
     pub incomplete: String,
+    /// Why sources could not be read in the last backup. Never sent to a coordinator (invariant K1).
+    pub read_failures: Vec<String>,
     /// Whether the newest point was made without some source, or by what `agent.toml` no longer says of it, or there
     /// is no point.
     pub lacks_a_source: bool,
@@ -698,10 +700,12 @@ impl Engine {
         spool: PathBuf,
         is_partial: bool,
     ) -> Result<v1::Point, BackupError> {
-        let Outcome { point, previous, troubles, has_missed, keep, change } = outcome;
+        let Outcome { point, previous, troubles, has_missed, read_failures, keep, change } =
+            outcome;
         self.has_missed = has_missed;
         self.status.head_sequence = point.sequence;
         self.status.incomplete = findings::incomplete(&troubles);
+        self.status.read_failures = read_failures;
         self.tables.note(&previous.current.proofs, &self.env).await;
         self.previous = Some(previous);
         self.tell_point(point.committed_ms, is_partial);

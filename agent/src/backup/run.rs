@@ -60,6 +60,8 @@ pub(super) struct Outcome {
     pub(super) troubles: Troubles,
     /// Whether something that was there all the time is not in the point.
     pub(super) has_missed: bool,
+    /// Why sources could not be read, for local output only (invariant K1).
+    pub(super) read_failures: Vec<String>,
     /// `None`: this machine has all that it needs.
     pub(super) keep: Option<Keep>,
     /// `None` for an unchanged backup, and for one without a readable predecessor.
@@ -100,6 +102,18 @@ impl Run<'_> {
             tracing::warn!(source, pattern, "a pattern of the config matches nothing");
         }
         Ok(())
+    }
+
+    /// Adds the reasons why sources could not be read to `skipped.txt`, and returns them for `backup now`.
+    fn note_read_failures(&self, sources: &[Arc<dyn Source>]) -> Result<Vec<String>, BackupError> {
+        let mut failures = Vec::new();
+        for source in sources {
+            let Some(reason) = source.read_failure() else { continue };
+            let (name, kind) = (source.name(), Trouble::INCOMPLETE.details().finding.name);
+            self.engine.home.add_skipped(&format!("{name}\t{kind}\t{reason}\n"))?;
+            failures.push(format!("{name}: {reason}"));
+        }
+        Ok(failures)
     }
 
     /// From listing to acknowledgement.
@@ -259,6 +273,7 @@ impl Run<'_> {
                 self.note(&mut troubles, &survey.source, found)?;
             }
         }
+        let read_failures = self.note_read_failures(&sources)?;
         if surveys.iter().all(|survey| survey.is_failed) {
             return Err(BackupError::Sources(surveys.iter().map(lost_one).collect()));
         }
@@ -274,7 +289,8 @@ impl Run<'_> {
         {
             // Stamps moved and nothing else: those are worth remembering.
             let point = self.commit_unchanged(known).await?;
-            return self.acknowledge_unchanged(previous, changes, point, troubles);
+            let outcome = self.acknowledge_unchanged(previous, changes, point, troubles)?;
+            return Ok(Outcome { read_failures, ..outcome });
         }
         let files = Files {
             env: &self.engine.env,
@@ -295,7 +311,7 @@ impl Run<'_> {
         let making = files.make(config.clone(), secrets, changes, proofs, known, full, rotated);
         let (made, point) = self.upload_and_commit(config, Box::pin(making), known).await?;
         let outcome = self.acknowledge(made, keyring, previous, point, troubles);
-        Ok(Outcome { has_missed, ..outcome })
+        Ok(Outcome { has_missed, read_failures, ..outcome })
     }
 
     /// Asks each source whether what was read is what it is taken for. Says whether another backup is owed.

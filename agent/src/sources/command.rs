@@ -7,6 +7,7 @@ mod process;
 use std::fmt::Display;
 use std::io::Read;
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use bundle::ItemKind;
 use proto_types::count;
@@ -21,6 +22,8 @@ pub(crate) use config::KIND;
 use process::{Process, Traces};
 
 const INCOMPLETE: ReadError = ReadError::Because(Trouble::INCOMPLETE);
+/// How many lines of standard error are reported when the command fails.
+const STDERR_LINES: usize = 5;
 
 /// A command whose output is backed up.
 pub(crate) struct CommandSource {
@@ -30,6 +33,8 @@ pub(crate) struct CommandSource {
     directory: PathBuf,
     runtime: Handle,
     traces: Traces,
+    /// Why the command failed in this backup.
+    failure: OnceLock<String>,
 }
 
 impl Source for CommandSource {
@@ -58,6 +63,10 @@ impl Source for CommandSource {
         Ok(Box::new(Output { source: self, process, pieces: Pieces::new(from, by_content()) }))
     }
 
+    fn read_failure(&self) -> Option<String> {
+        self.failure.get().cloned()
+    }
+
     fn close(&self) {
         self.traces.close();
     }
@@ -69,11 +78,21 @@ impl CommandSource {
     fn failed(&self, problem: impl Display, said: &str) -> ReadError {
         // One that the agent ended has not failed.
         if !self.traces.is_closed() {
+            self.failure.get_or_init(|| describe_failure(&problem, said));
             let said = crate::shown::plain(said);
             tracing::warn!(source = self.name, %problem, said, "its command failed");
         }
         INCOMPLETE
     }
+}
+
+/// Describes a failure on one line, with the last lines of the program's standard error.
+fn describe_failure(problem: &dyn Display, stderr: &str) -> String {
+    let lines: Vec<&str> = stderr.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    let last = &lines[lines.len().saturating_sub(STDERR_LINES)..];
+    let stderr =
+        if last.is_empty() { String::new() } else { format!("; stderr: {}", last.join(" | ")) };
+    crate::shown::plain(&format!("the command failed: {problem}{stderr}"))
 }
 
 /// What the program gives.

@@ -136,6 +136,7 @@ impl Settings for CommandConfig {
             directory: opening.spool.to_owned(),
             runtime: Handle::current(),
             traces: Traces::default(),
+            failure: std::sync::OnceLock::new(),
         }))
     }
 }

@@ -14,7 +14,7 @@ fn source(directory: &Path, command: &[&str]) -> CommandSource {
     };
     let (name, runtime) = ("db".to_owned(), Handle::current());
     let (directory, traces) = (directory.join("spool"), Traces::default());
-    CommandSource { name, config, directory, runtime, traces }
+    CommandSource { name, config, directory, runtime, traces, failure: OnceLock::new() }
 }
 
 fn read(source: &CommandSource) -> Result<Vec<u8>, ReadError> {
