@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
 use proto_types::{CARRIED_BYTES_MAX, Code, check_address, check_cluster_name};
 use serde::Deserialize;
@@ -164,7 +165,8 @@ impl Config {
     /// # Errors
     /// When it cannot be read, has an unknown or missing key, or a value that makes no sense.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
+        let text = InputLimit::CONFIG
+            .read_text(path)
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
         Self::parse(path, &text)
     }

@@ -3,11 +3,12 @@
 //! says so in a finding (`store_secret`, `backup::lost_keys`).
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use bundle::{Kek, KeyFileError, MAX_KEY_FILE_BYTES, RecoveryPublic, RecoverySecret, SigningKey};
+use bundle::{Kek, KeyFileError, RecoveryPublic, RecoverySecret, SigningKey};
+use proto::input_file::{self, InputLimit};
 use proto_types::env::Random;
 use proto_types::{BundleId, Code, KeyFingerprint, SessionId, Sha256, SigningPublicKey, file_text};
 use rustix::fs::{FlockOperation, flock};
@@ -116,6 +117,8 @@ impl HomeError {
             Self::Locked { .. } => Code::Busy,
             Self::Shared { .. } => Code::PermissionDenied,
             Self::StoreSecret { source, .. } => source.code(),
+            // As for any other file that is not a key.
+            Self::Io { source, .. } if input_file::is_too_large(source) => Code::Damaged,
             Self::Io { source, .. } => io_code(source),
         }
     }
@@ -356,8 +359,7 @@ impl Home {
         let path = self.directory.join(LOCK_FILE);
         let lock = self.lock.0.metadata().map_err(io("look at", &path))?;
         // Where the system does not tell of its start, each process is a place of its own.
-        let boot =
-            std::fs::read(BOOT_ID).unwrap_or_else(|_| std::process::id().to_be_bytes().to_vec());
+        let boot = boot_id().unwrap_or_else(|| std::process::id().to_be_bytes().to_vec());
         let (device, file) = (lock.dev().to_be_bytes(), lock.ino().to_be_bytes());
         let hash = Sha256::digest_parts(&[self.instance.as_bytes(), &device, &file, &boot]);
         let mut place = [0; SessionId::LEN];
@@ -459,12 +461,25 @@ pub fn load_recovery_public(path: &Path) -> Result<RecoveryPublic, HomeError> {
     load_key(path, RecoveryPublic::from_text)
 }
 
+/// Identifies the current boot of this machine.
+fn boot_id() -> Option<Vec<u8>> {
+    /// 2020-01-01. Machines without a hardware clock all boot at the same earlier time.
+    const PLAUSIBLE_SECONDS_MIN: i64 = 1_577_836_800;
+    // Sandboxes such as systemd's `ProcSubset=pid` hide /proc/sys. The root of sysfs is created at boot.
+    std::fs::read(BOOT_ID).ok().or_else(|| {
+        let is_sysfs = Path::new("/sys/kernel").is_dir();
+        let root = std::fs::metadata("/sys").ok();
+        let root = root.filter(|root| is_sysfs && root.ctime() >= PLAUSIBLE_SECONDS_MIN)?;
+        Some([root.ctime().to_be_bytes(), root.ctime_nsec().to_be_bytes()].concat())
+    })
+}
+
 fn load_key<K>(
     path: &Path,
     parse: impl FnOnce(&str) -> Result<K, KeyFileError>,
 ) -> Result<K, HomeError> {
-    let file = match File::open(path) {
-        Ok(file) => file,
+    let bytes = match InputLimit::CREDENTIAL.read(path) {
+        Ok(bytes) => bytes,
         // A link that leads nowhere is no missing key: what it leads to may be mounted later.
         Err(error)
             if error.kind() == std::io::ErrorKind::NotFound && path.symlink_metadata().is_err() =>
@@ -473,16 +488,6 @@ fn load_key<K>(
         }
         Err(error) => return Err(io("read the key file", path)(error)),
     };
-    // Reserved at once, so that growing leaves no copy of the key behind; one byte more tells that it
-    // ends there. A pipe has no length.
-    let metadata = file.metadata().map_err(io("read the key file", path))?;
-    let length = match usize::try_from(metadata.len()) {
-        Ok(length @ 1..MAX_KEY_FILE_BYTES) => length,
-        _ => MAX_KEY_FILE_BYTES,
-    };
-    let mut bytes = Zeroizing::new(Vec::with_capacity(length + 1));
-    let mut limited = file.take(MAX_KEY_FILE_BYTES as u64 + 1);
-    limited.read_to_end(&mut bytes).map_err(io("read the key file", path))?;
     // What is not text is no key file; the parser says which part is wrong.
     let text = Zeroizing::new(file_text(&bytes).unwrap_or_else(|| "?".to_owned()));
     parse(&text).map_err(|source| HomeError::Key { path: path.to_owned(), source })

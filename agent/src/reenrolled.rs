@@ -7,6 +7,7 @@ use std::time::Duration;
 use proto::authority::certificates_of;
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
+use proto::input_file::InputLimit;
 use proto::tls::{TlsFiles, TlsMaterial};
 use tokio::sync::Notify;
 
@@ -14,7 +15,7 @@ const LOOK: Duration = Duration::from_secs(3);
 
 /// The certificate in a file; none where it cannot be read.
 fn certificate_in(path: &Path) -> Option<Vec<u8>> {
-    let pem = std::fs::read(path).ok()?;
+    let pem = InputLimit::PEM.read(path).ok()?;
     certificates_of(&pem).ok()?.first().map(|der| der.to_vec())
 }
 

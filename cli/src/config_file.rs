@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use agent::shown;
+use proto::input_file::InputLimit;
 use proto_types::Code;
 use serde::de::DeserializeOwned;
 
@@ -14,7 +15,7 @@ use crate::error::{CliError, Result};
 /// # Errors
 /// `INVALID_CONFIG`, naming the file, and the line and key where there is one.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
-    let text = std::fs::read_to_string(path).map_err(|error| {
+    let text = InputLimit::CONFIG.read_text(path).map_err(|error| {
         CliError::new(
             Code::InvalidConfig,
             format!("cannot read the config file {}: {error}", shown::path(path)),

@@ -79,6 +79,11 @@ impl Maker {
     pub async fn of(context: &Context, recovery_key: Option<&PathBuf>) -> Result<Self> {
         let directory = context.operator_dir()?;
         let operator = Operator::load(&directory)?;
+        let own = directory.join(RECOVERY);
+        let pinned = recovery_key.or_else(|| own.exists().then_some(&own));
+        // A bad file is reported without waiting for the coordinators.
+        let pinned = pinned.map(|path| key_files::recovery_public(path).map(|key| (path, key)));
+        let pinned = pinned.transpose()?;
         let client = operator.connect(context)?;
         let status = listing::brief(&client, false).await?;
         let fleet = FleetId::from_slice(&status.fleet_id)
@@ -88,11 +93,9 @@ impl Maker {
             CliError::new(Code::Unavailable, "the coordinators are still founding the fleet")
                 .with_remedy("ask again in a moment")
         })?;
-        let own = directory.join(RECOVERY);
-        let pinned = recovery_key.or_else(|| own.exists().then_some(&own));
         match pinned {
-            Some(path) => {
-                let trusted = key_files::recovery_public(path)?.fingerprint();
+            Some((path, key)) => {
+                let trusted = key.fingerprint();
                 if trusted != said {
                     return Err(CliError::new(
                         Code::WrongKey,

@@ -13,11 +13,11 @@ use proto::authority::{PrivateKey, certificate_digest, certificate_pem, certific
 use proto::env::Env;
 use proto::fleet_client::{FleetClient, RetryPolicy};
 use proto::identity::{Identity, Party, Role};
+use proto::input_file::InputLimit;
 use proto::tls::{ClientTls, TlsFiles};
 use proto::v1;
 use proto_types::{ClusterId, Code, SigningPublicKey};
 use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
 
 use crate::enrol_token::EnrolToken;
 use crate::error::{CliError, Result};
@@ -158,8 +158,9 @@ struct AgentFile {
 }
 
 async fn agent_again(token: &EnrolToken, config: &Path, env: &Env) -> Result<EnrolledAgent> {
-    let text =
-        std::fs::read_to_string(config).map_err(|error| CliError::io("read", config, &error))?;
+    let text = InputLimit::CONFIG
+        .read_text(config)
+        .map_err(|error| CliError::io("read", config, &error))?;
     let file: AgentFile = toml::from_str(&text).map_err(|error| {
         CliError::new(Code::InvalidConfig, format!("{}: {error}", shown::path(config)))
     })?;
@@ -246,7 +247,7 @@ pub async fn operator(token: &EnrolToken, directory: &Path, env: &Env) -> Result
 /// another one since, and whoever uses a token trusts the one that it pins.
 fn require_fleet(token: &EnrolToken, files: &TlsFiles) -> Result<()> {
     let path = &files.certificate;
-    let chain = std::fs::read(path).map_err(|error| CliError::io("read", path, &error))?;
+    let chain = InputLimit::PEM.read(path).map_err(|error| CliError::io("read", path, &error))?;
     let leaf = certificates_of(&chain)?.remove(0);
     if Identity::from_certificate(&leaf)?.fleet == token.fleet {
         return Ok(());
@@ -288,7 +289,7 @@ fn cluster_keys(state: &Path, new: &NewAgent, env: &Env) -> Result<SigningPublic
     private_file::make_directory(state)?;
     for name in [KEK_FILE, SIGNING_FILE] {
         let from = keys.join(name);
-        let text = std::fs::read(&from).map(Zeroizing::new);
+        let text = InputLimit::CREDENTIAL.read(&from);
         let text = text.map_err(|error| CliError::io("read", &from, &error))?;
         private_file::create(&state.join(name), &text)?;
     }

@@ -11,6 +11,7 @@ use agent::point_store::StoreError;
 use agent::restore::RestoreError;
 use agent::shown::{self, plain, plain_json, plain_lines};
 use proto::ApiError;
+use proto::input_file;
 use proto_types::Code;
 use serde_json::json;
 
@@ -44,7 +45,10 @@ impl CliError {
 
     /// A file or directory of this machine that could not be used.
     pub fn io(doing: &str, path: &Path, error: &io::Error) -> Self {
-        Self::new(Code::LocalIo, format!("cannot {doing} {}: {error}", shown::path(path)))
+        Self::new(
+            input_file::error_code(error),
+            format!("cannot {doing} {}: {error}", shown::path(path)),
+        )
     }
 
     /// Whoever read our output has gone, as `head` does: an end, not a failure.

@@ -1,7 +1,7 @@
 //! Reads signing keys and recovery keys that people name on the command line. The keys that open points are read by
 //! the agent package.
 
-use std::io::{ErrorKind, Read};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use agent::shown;
@@ -9,10 +9,13 @@ use bundle::{
     MAX_KEY_FILE_BYTES, RecoveryPublic, RecoveryPublicFile, RecoverySecret, RecoveryShare,
     ShareError, SigningKey,
 };
+use proto::input_file::{self, InputLimit};
 use proto_types::{Code, SigningPublicKey, file_text};
 use zeroize::Zeroizing;
 
 use crate::error::{CliError, Result};
+
+const KEY_FILE_LIMIT: InputLimit = InputLimit::new(MAX_KEY_FILE_BYTES, "a key file");
 
 /// Reads a cluster's signing key.
 ///
@@ -108,7 +111,7 @@ pub fn signing_public(text: &str) -> Result<SigningPublicKey> {
 /// # Errors
 /// When it cannot be read, or is no text.
 pub fn token(path: &Path) -> Result<Zeroizing<String>> {
-    let read = std::fs::read(path).map(Zeroizing::new);
+    let read = InputLimit::CREDENTIAL.read(path);
     let bytes = read.map_err(|error| CliError::io("read the token in", path, &error))?;
     file_text(&bytes).map(Zeroizing::new).ok_or_else(|| {
         CliError::usage(format!("{} holds no token: it is no text", shown::path(path)))
@@ -116,19 +119,16 @@ pub fn token(path: &Path) -> Result<Zeroizing<String>> {
 }
 
 fn read(path: &Path) -> Result<Zeroizing<String>> {
-    let file = std::fs::File::open(path).map_err(|error| match error.kind() {
+    let bytes = KEY_FILE_LIMIT.read(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => {
             CliError::new(Code::KeyMissing, format!("there is no key file {}", shown::path(path)))
         }
+        _ if input_file::is_too_large(&error) => {
+            CliError::new(Code::Damaged, format!("{}: {error}", shown::path(path)))
+        }
         _ => CliError::io("read", path, &error),
     })?;
-    // Reserved at once, so that no reallocation leaves a copy of the key behind.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_KEY_FILE_BYTES + 1));
-    file.take(MAX_KEY_FILE_BYTES as u64 + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| CliError::io("read", path, &error))?;
-    match file_text(&bytes).map(Zeroizing::new) {
-        Some(text) if bytes.len() <= MAX_KEY_FILE_BYTES => Ok(text),
-        _ => Err(CliError::new(Code::Damaged, format!("{} is no key file", shown::path(path)))),
-    }
+    file_text(&bytes).map(Zeroizing::new).ok_or_else(|| {
+        CliError::new(Code::Damaged, format!("{} is no key file", shown::path(path)))
+    })
 }

@@ -18,6 +18,7 @@ use std::time::Duration;
 use agent::shown;
 use proto::authority::{certificate_digest, certificates_of};
 use proto::fleet_client::{FleetClient, RetryPolicy};
+use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
 use proto::v1;
 use proto_types::{Code, check_address};
@@ -106,7 +107,8 @@ impl Operator {
     /// When the file cannot be read, or the fleet names a root that the trusted one did not name.
     pub async fn root_pin(&self, context: &Context) -> Result<[u8; 32]> {
         context.follow_authority().await?;
-        let ca = std::fs::read(&self.tls.ca)
+        let ca = InputLimit::PEM
+            .read(&self.tls.ca)
             .map_err(|error| CliError::io("read", &self.tls.ca, &error))?;
         Ok(certificate_digest(&certificates_of(&ca)?[0]))
     }
@@ -132,7 +134,8 @@ impl Operator {
     /// When the file cannot be read.
     pub fn chain_above(&self) -> Result<Vec<Vec<u8>>> {
         let path = &self.tls.certificate;
-        let chain = std::fs::read(path).map_err(|error| CliError::io("read", path, &error))?;
+        let chain =
+            InputLimit::PEM.read(path).map_err(|error| CliError::io("read", path, &error))?;
         Ok(certificates_of(&chain)?.iter().skip(2).map(|der| der.to_vec()).collect())
     }
 

@@ -3,6 +3,8 @@
 
 use std::path::PathBuf;
 
+use proto::input_file::InputLimit;
+
 use crate::error::Result;
 use crate::log_file::{self, Reopened};
 
@@ -11,7 +13,10 @@ pub fn of(
     config: Option<PathBuf>,
     check: impl Fn() -> Result<()> + Send + 'static,
 ) -> impl Fn() + Send + 'static {
-    let read = move || config.as_ref().map(|path| std::fs::read(path).unwrap_or_default());
+    // A pipe can be read only once, and the server needs its content.
+    let config = config.filter(|path| path.is_file());
+    let read =
+        move || config.as_ref().map(|path| InputLimit::CONFIG.read(path).unwrap_or_default());
     let begun_with = read();
     move || {
         match log_file::reopen() {

@@ -2,11 +2,12 @@
 //! that a slip is corrected at once; otherwise one on each line of standard input.
 
 use std::fs::File;
-use std::io::{ErrorKind, IsTerminal, Read};
+use std::io::{ErrorKind, IsTerminal};
 use std::os::fd::AsFd;
 
 use agent::shown::plain;
 use bundle::{MAX_SHARES, RecoveryShare, check_next};
+use proto::input_file::{self, InputLimit};
 use proto_types::{Code, file_text};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
@@ -18,7 +19,7 @@ use crate::recovery::{Given, explain};
 /// Slips in a row before a person is sent to look at the paper.
 pub(crate) const SLIPS_MAX: u32 = 5;
 /// More than all shares of the largest set, with comments.
-const INPUT_BYTES_MAX: usize = 64 * 1024;
+const INPUT_LIMIT: InputLimit = InputLimit::new(64 << 10, "a list of shares");
 
 /// Asks for shares until there are as many as rebuild the key.
 ///
@@ -145,15 +146,10 @@ fn read_lines() -> Result<Vec<Given>> {
 fn read_input() -> Result<Zeroizing<Vec<u8>>> {
     let failed = |error: &std::io::Error| unreadable("standard input", error);
     let input = std::io::stdin().as_fd().try_clone_to_owned().map_err(|error| failed(&error))?;
-    let mut bytes = Zeroizing::new(Vec::with_capacity(INPUT_BYTES_MAX + 1));
-    File::from(input)
-        .take(INPUT_BYTES_MAX as u64 + 1)
-        .read_to_end(&mut bytes)
-        .map_err(|error| failed(&error))?;
-    if bytes.len() > INPUT_BYTES_MAX {
-        return Err(CliError::usage("standard input holds more than shares"));
-    }
-    Ok(bytes)
+    INPUT_LIMIT.read_file(input.into()).map_err(|error| match input_file::is_too_large(&error) {
+        true => CliError::usage(format!("cannot read standard input: {error}")),
+        false => failed(&error),
+    })
 }
 
 fn unreadable(what: &str, error: &std::io::Error) -> CliError {

@@ -9,6 +9,7 @@ use coordinator_core::finding_kinds::AUTHORITY_EXPIRES;
 use coordinator_core::{Command, Outcome, SetAuthority, State, Topic};
 use proto::ApiError;
 use proto::authority::{Intermediate, NOTICE_MS};
+use proto::input_file::InputLimit;
 use proto_types::{Code, LogTime, Severity, count};
 use tokio::sync::watch;
 use zeroize::Zeroizing;
@@ -161,7 +162,8 @@ fn expiry(state: &State, ends: LogTime, now: LogTime) -> Option<Command> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, ApiError> {
-    std::fs::read(path).map_err(|error| invalid(path, &error.to_string()))
+    let read = InputLimit::PEM.read(path);
+    read.map(|bytes| bytes.to_vec()).map_err(|error| invalid(path, &error.to_string()))
 }
 
 fn invalid(path: &Path, why: &str) -> ApiError {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use proto::ApiError;
 use proto::env::Env;
+use proto::input_file::InputLimit;
 use proto_types::Code;
 use storage::bucket::{Bucket, BucketSettings};
 use zeroize::Zeroizing;
@@ -46,7 +47,7 @@ impl Said {
     fn read(config: &BucketConfig) -> Result<Self, ApiError> {
         let settings = config.settings()?;
         let read = |path: &Path| {
-            std::fs::read(path).map(Zeroizing::new).map_err(|error| {
+            InputLimit::CREDENTIAL.read(path).map_err(|error| {
                 let text = format!("cannot read {}: {error}", path.display());
                 ApiError::new(Code::InvalidConfig, text)
             })

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
 use proto_types::{ByteCount, Code, FleetId, Level, NodeId};
 use serde::Deserialize;
@@ -350,10 +351,10 @@ impl Config {
         };
         let failed = |problems| ConfigError { place: place.clone(), problems };
         let text = match path {
-            Some(path) => std::fs::read_to_string(path).map_err(|error| {
+            Some(path) => InputLimit::CONFIG.read_text(path).map_err(|error| {
                 failed(vec![format!("cannot read it: {error}; give the path of a file")])
             })?,
-            None => String::new(),
+            None => String::new().into(),
         };
         let directory = path.and_then(Path::parent).unwrap_or(Path::new("."));
         let overrides = environment::overrides(variables);

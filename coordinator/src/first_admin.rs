@@ -9,6 +9,7 @@ use coordinator_core::{
 use proto::ApiError;
 use proto::authority::{Facts, certificates_of};
 use proto::identity::{Identity, Party};
+use proto::input_file::InputLimit;
 use proto_types::{ClusterId, Code, LogTime, Sha256, SigningPublicKey};
 
 /// His certificate, beside the root's sealed key.
@@ -38,7 +39,7 @@ impl FirstAdmin {
     /// The one whose certificate lies beside the sealed key; fleets of older programs have none.
     pub(crate) fn beside(sealed: &Path) -> Result<Option<Self>, ApiError> {
         let path = sealed.with_file_name(FILE);
-        let read = match std::fs::read(&path) {
+        let read = match InputLimit::PEM.read(&path) {
             Ok(pem) => Self::from_pem(&pem).map_err(|error| error.to_string()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => Err(error.to_string()),

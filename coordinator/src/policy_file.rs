@@ -6,6 +6,7 @@ mod reader;
 
 use coordinator_core::{Policies, limits};
 use proto::ApiError;
+use proto::input_file::InputLimit;
 use proto_types::Code;
 
 pub use coordinator_core::{Keep, Rule};
@@ -17,6 +18,8 @@ pub const DEFAULT: &str = include_str!("policy_file/default.yaml");
 pub const SCHEMA: &str = include_str!("../../deploy/policy.schema.json");
 /// Longest policy file.
 pub const BYTES_MAX: usize = 256 << 10;
+/// The same limit for reading one from disk.
+pub const LIMIT: InputLimit = InputLimit::new(BYTES_MAX, "a policy file");
 /// Problems that are told at once.
 const PROBLEMS_MAX: usize = 12;
 

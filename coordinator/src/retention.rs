@@ -46,7 +46,7 @@ pub(crate) async fn bring_first(config: &Config, raft: &RaftNode) -> Result<(), 
     let state = raft.local().state;
     let is_due = is_first_owed(config, &state) && state.level() >= RETENTION_LEVEL;
     let Some(path) = config.fleet.policy.as_ref().filter(|_| is_due) else { return Ok(()) };
-    let text = std::fs::read_to_string(path).map_err(|error| {
+    let text = crate::policy_file::LIMIT.read_text(path).map_err(|error| {
         ApiError::new(Code::InvalidConfig, format!("fleet.policy: {}: {error}", path.display()))
     })?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -9,6 +9,8 @@ use proto_types::Code;
 use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt};
 
+use crate::certificate_time;
+
 /// The `ErrorInfo.domain` of every error of ours.
 pub const ERROR_DOMAIN: &str = "strongroom";
 
@@ -169,24 +171,14 @@ fn chain(status: &Status) -> String {
 
 /// Says in words what a failed TLS handshake means for whoever called.
 pub(crate) fn tls_error(error: &(dyn std::error::Error + 'static)) -> Option<ApiError> {
-    let mut source = Some(error);
-    while let Some(error) = source {
-        let inner = error.downcast_ref::<rustls::Error>().or_else(|| {
-            error
-                .downcast_ref::<std::io::Error>()
-                .and_then(std::io::Error::get_ref)
-                .and_then(|e| e.downcast_ref::<rustls::Error>())
-        });
-        if let Some(tls) = inner {
-            return Some(describe_tls(tls));
-        }
-        source = error.source();
-    }
-    None
+    certificate_time::find_tls_error(error).map(describe_tls)
 }
 
 fn describe_tls(error: &rustls::Error) -> ApiError {
     use rustls::{AlertDescription, CertificateError, Error};
+    if let Some(message) = certificate_time::explain(error, "the coordinator's certificate") {
+        return ApiError::new(Code::Unauthenticated, message);
+    }
     match error {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
@@ -202,9 +194,6 @@ fn describe_tls(error: &rustls::Error) -> ApiError {
             "the server's certificate is not that of a coordinator of this fleet; check the \
                  address",
         ),
-        Error::InvalidCertificate(
-            CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        ) => ApiError::new(Code::Unauthenticated, "the coordinator's certificate has expired"),
         Error::AlertReceived(AlertDescription::CertificateRequired) => ApiError::new(
             Code::Unauthenticated,
             "the coordinator asks for a client certificate and none was sent; give certificate \
@@ -217,9 +206,11 @@ fn describe_tls(error: &rustls::Error) -> ApiError {
                  another fleet",
             )
         }
-        Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            ApiError::new(Code::Unauthenticated, "this client's certificate has expired")
-        }
+        // TLS has one alert for both ends of the validity period.
+        Error::AlertReceived(AlertDescription::CertificateExpired) => ApiError::new(
+            Code::Unauthenticated,
+            "this client's certificate has expired, or the coordinator's clock is wrong",
+        ),
         other => ApiError::new(Code::Unauthenticated, format!("TLS failed: {other}")),
     }
 }

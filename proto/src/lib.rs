@@ -3,12 +3,14 @@
 //! Generated code is built from `strongroom/v1/*.proto` by `build.rs` and not committed.
 
 pub mod authority;
+pub mod certificate_time;
 pub mod channel;
 pub mod env;
 pub mod error;
 pub mod fleet_client;
 pub mod generation;
 pub mod identity;
+pub mod input_file;
 pub mod local_socket;
 pub mod metric;
 pub mod pages;

@@ -15,8 +15,10 @@ use serde::Deserialize;
 use tokio::sync::Notify;
 
 use crate::authority::{Facts, PrivateKey, certificates_of};
+use crate::certificate_time;
 use crate::error::ApiError;
 use crate::identity::{Identity, coordinator_server_name};
+use crate::input_file::InputLimit;
 use crate::pinned::PinnedRoot;
 use crate::trust::Trust;
 
@@ -137,6 +139,13 @@ pub(crate) fn unusable(what: &str, why: &str) -> ApiError {
     )
 }
 
+fn untrusted_new_certificate(error: &rustls::Error) -> ApiError {
+    match certificate_time::explain(error, "the new certificate") {
+        Some(message) => ApiError::new(Code::Unauthenticated, message),
+        None => unusable("new certificate", &error.to_string()),
+    }
+}
+
 fn roots_of(ca_pem: &[u8]) -> Result<Vec<Vec<u8>>, ApiError> {
     CertificateDer::pem_slice_iter(ca_pem)
         .map(|der| der.map(|der| der.to_vec()).map_err(|error| unusable("ca", &error.to_string())))
@@ -186,13 +195,13 @@ impl TlsFiles {
     /// file.
     pub fn load(&self) -> Result<TlsMaterial, ApiError> {
         let read = |path: &Path, what: &str| {
-            let bytes = std::fs::read(path).map_err(|error| {
+            let bytes = InputLimit::PEM.read(path).map_err(|error| {
                 ApiError::new(
                     Code::Unauthenticated,
                     format!("cannot read the {what} file {}: {error}", path.display()),
                 )
             })?;
-            Ok::<_, ApiError>(file_text(&bytes).map_or(bytes, String::into_bytes))
+            Ok::<_, ApiError>(file_text(&bytes).map_or(bytes, |text| text.into_bytes().into()))
         };
         let certificate_pem = read(&self.certificate, "certificate")?;
         let (_, pem) = x509_parser::pem::parse_x509_pem(&certificate_pem).map_err(|_| {
@@ -261,7 +270,7 @@ impl TlsMaterial {
             return Err(unusable("new certificate", "it is of another party"));
         }
         let trusted = self.trust.verify_client_cert(&all[0], &all[1..], UnixTime::now()).map(drop);
-        trusted.map_err(|error| unusable("new certificate", &error.to_string()))?;
+        trusted.map_err(|error| untrusted_new_certificate(&error))?;
         Ok(renewed)
     }
 
@@ -300,7 +309,7 @@ impl TlsMaterial {
             return Err(unusable("new certificate", "it is of another party"));
         }
         let trusted = other.trust.verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
-        trusted.map_err(|error| unusable("new certificate", &error.to_string()))?;
+        trusted.map_err(|error| untrusted_new_certificate(&error))?;
         if other.certificate() == self.certificate() && other.trusted() == self.trusted() {
             return Ok(false);
         }

@@ -63,6 +63,14 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Validates the archive and its checksums in one pass, without parsing the state. Stops at the first error.
+    ///
+    /// # Errors
+    /// When the input is not an intact archive.
+    pub fn check_archive(from: &mut dyn Read) -> Result<(), Flaw> {
+        archive::read(from, &mut |_| Ok(())).map(drop)
+    }
+
     /// Reads all of it.
     ///
     /// # Errors

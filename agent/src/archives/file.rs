@@ -1,14 +1,18 @@
 //! A snapshot that somebody has as a file.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use agent_archive::{Bytes, Flaw, Snapshot};
+use proto::input_file::InputLimit;
 
 use super::Spool;
+
+/// Limits the temporary disk space that a snapshot from a pipe can use.
+const PIPED_BYTES_MAX: usize = 64 << 30;
 
 /// Reads a file that others read at the same time.
 pub(super) struct FromStart {
@@ -38,16 +42,37 @@ impl Bytes for Whole {
     }
 }
 
+/// Copies everything that is read into a spool.
+struct SpoolingReader {
+    from: io::Take<File>,
+    spool: Spool,
+}
+
+impl Read for SpoolingReader {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let read = self.from.read(into)?;
+        self.spool.write_all(&into[..read])?;
+        Ok(read)
+    }
+}
+
 /// Reads a snapshot to its end. What comes through a pipe waits, sealed, in the temporary directory. Blocking.
 ///
 /// # Errors
 /// When it cannot be read, or is not whole.
 pub fn open_file(path: &Path) -> Result<Snapshot, Flaw> {
-    let mut file = File::open(path).map_err(Flaw::Unreadable)?;
+    let file = File::open(path).map_err(Flaw::Unreadable)?;
     if file.metadata().map_err(Flaw::Unreadable)?.is_file() {
         return Snapshot::check(Arc::new(Whole(Arc::new(file))));
     }
-    let mut spool = Spool::begin(&std::env::temp_dir()).map_err(Flaw::Unreadable)?;
-    io::copy(&mut file, &mut spool).map_err(Flaw::Unreadable)?;
-    Snapshot::check(spool.finish().map_err(Flaw::Unreadable)?)
+    let spool = Spool::begin(&std::env::temp_dir()).map_err(Flaw::Unreadable)?;
+    let mut input = SpoolingReader { from: file.take(PIPED_BYTES_MAX as u64), spool };
+    // Validated while it arrives, so that other input is refused before it fills the disk.
+    let checked = Snapshot::check_archive(&mut input);
+    if input.from.limit() == 0 {
+        let limit = InputLimit::new(PIPED_BYTES_MAX, "a snapshot from a pipe");
+        return Err(Flaw::Unreadable(limit.exceeded()));
+    }
+    checked?;
+    Snapshot::check(input.spool.finish().map_err(Flaw::Unreadable)?)
 }

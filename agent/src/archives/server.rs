@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use agent_archive::{Bytes, Product, Snapshot};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use proto::certificate_time;
 use proto_types::Code;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Certificate, Client, Identity, RequestBuilder, Response, Url};
@@ -296,6 +297,9 @@ impl Server {
 
 /// The innermost one: the others name the URL, which may name a secret.
 fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+    if let Some(message) = certificate_time::explain(error, "the server's certificate") {
+        return message;
+    }
     let causes = std::iter::successors(Some(error), |error| error.source());
     plain(&causes.last().map(ToString::to_string).unwrap_or_default())
 }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use proto::input_file::InputLimit;
 use proto_types::file_text;
 use serde::Deserialize;
 use zeroize::Zeroizing;
@@ -46,11 +47,11 @@ pub struct TlsFiles {
     pub server_name: Option<String>,
 }
 
-fn read(path: &Path) -> Result<Zeroizing<String>, ServerError> {
+fn read(limit: InputLimit, path: &Path) -> Result<Zeroizing<String>, ServerError> {
     let problem = |what: &dyn std::fmt::Display| {
         ServerError::Config(format!("cannot read {}: {what}", shown::path(path)))
     };
-    let bytes = Zeroizing::new(std::fs::read(path).map_err(|error| problem(&error))?);
+    let bytes = limit.read(path).map_err(|error| problem(&error))?;
     file_text(&bytes).map(Zeroizing::new).ok_or_else(|| problem(&"it is no text"))
 }
 
@@ -74,10 +75,13 @@ impl TlsFiles {
     /// An endpoint with what these files say in place of what it has. They are read each time: somebody renews them.
     pub(crate) fn over(&self, mut endpoint: Endpoint) -> Result<Endpoint, ServerError> {
         if let Some(ca) = &self.ca {
-            (endpoint.ca, endpoint.is_unverified) = (Some(read(ca)?.to_string()), false);
+            (endpoint.ca, endpoint.is_unverified) =
+                (Some(read(InputLimit::PEM, ca)?.to_string()), false);
         }
         if let (Some(certificate), Some(key)) = (&self.certificate, &self.key) {
-            let both = [&**read(certificate)?, "\n", &**read(key)?].concat();
+            let both =
+                [&**read(InputLimit::PEM, certificate)?, "\n", &**read(InputLimit::PEM, key)?]
+                    .concat();
             endpoint.identity = Some(Zeroizing::new(both));
         }
         endpoint.server_name = self.server_name.clone().or(endpoint.server_name);
@@ -97,7 +101,7 @@ pub(crate) fn token_of(text: &str) -> Option<Token> {
 /// # Errors
 /// When it cannot be read, or has something else.
 pub fn read_token(path: &Path) -> Result<Zeroizing<String>, ServerError> {
-    token_of(&read(path)?).ok_or_else(|| {
+    token_of(&read(InputLimit::CREDENTIAL, path)?).ok_or_else(|| {
         ServerError::Config(format!("{} should hold a token and nothing else", shown::path(path)))
     })
 }

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use bundle::Expect;
 use bytes::Bytes;
+use proto::input_file;
 use proto_types::{BundleId, Code, check_cluster_name};
 use sha2::{Digest, Sha256};
 
@@ -37,7 +38,7 @@ pub(super) struct Damage {
 /// When the description is damaged, or what opens the point: the rest is nothing without them.
 pub(super) fn salvage(path: &Path) -> Result<(Contents, Damage), ExportError> {
     let io = |what| move |source| ExportError::Io { what, path: path.to_owned(), source };
-    let file = File::open(path).map_err(io("open"))?;
+    let file = input_file::open_regular(path).map_err(io("open"))?;
     let file_bytes = file.metadata().map_err(io("read"))?.len();
     require_known(path, &file, file_bytes)?;
     let text = stretch(&file, BLOCK_BYTES, TEXT_BYTES_MAX.min(file_bytes));

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use proto::env::{BoxFuture, Env};
+use proto::input_file;
 use proto_types::{BundleId, Code, check_cluster_name};
 use sha2::{Digest, Sha256};
 
@@ -72,7 +73,7 @@ impl Contents {
     /// Finds the entries; does not look into bundles.
     pub(super) fn read(path: &Path) -> Result<Self, ExportError> {
         let io = |what| move |source| ExportError::Io { what, path: path.to_owned(), source };
-        let file = File::open(path).map_err(io("open"))?;
+        let file = input_file::open_regular(path).map_err(io("open"))?;
         let file_bytes = file.metadata().map_err(io("read"))?.len();
         // First: a newer one may hold anything else.
         require_known(path, &file, file_bytes)?;

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bundle::Kek;
+use proto::input_file::InputLimit;
 
 use super::{Found, Place};
 use crate::home::{HomeError, load_kek, move_durably, sync_directory, write_new};
@@ -101,10 +102,11 @@ impl Place for FilePlace {
             && let Some(aside) = self.free(ASIDE)
         {
             // A copy and not a move: at no moment is there neither.
-            let bytes =
-                zeroize::Zeroizing::new(std::fs::read(&current).map_err(|source| {
-                    HomeError::Io { what: "read", path: current.clone(), source }
-                })?);
+            let bytes = InputLimit::CREDENTIAL.read(&current).map_err(|source| HomeError::Io {
+                what: "read",
+                path: current.clone(),
+                source,
+            })?;
             write_new(&aside, &bytes)?;
             sync_directory(&self.directory)?;
         }

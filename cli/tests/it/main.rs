@@ -3,6 +3,7 @@
 
 mod configs;
 mod explain;
+mod input_limits;
 mod key_init;
 mod keys;
 mod shape;

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use proto::ApiError;
+use proto::input_file::InputLimit;
 use proto_types::Code;
 
 /// Sections that are said once for the whole fleet.
@@ -24,6 +25,7 @@ const FILES: [&str; 2] = ["ca", "credentials"];
 const DIRECTORY: &str = "settings";
 /// Longest file: some certificates.
 const FILE_BYTES_MAX: usize = 256 << 10;
+const FILE_LIMIT: InputLimit = InputLimit::new(FILE_BYTES_MAX, "a file in shared settings");
 
 /// Sections of a config, as written, and the files that they name.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -64,7 +66,7 @@ impl Settings {
     /// `INVALID_CONFIG` when it cannot be read, or has none of them.
     pub fn load(path: &Path) -> Result<Self, ApiError> {
         let bad = |what: String| refused(format!("{}: {what}", path.display()));
-        let text = std::fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
+        let text = InputLimit::CONFIG.read_text(path).map_err(|error| bad(error.to_string()))?;
         let table: toml::Table =
             toml::from_str(&text).map_err(|error| bad(error.message().to_owned()))?;
         let sections = sections_of(&table);
@@ -83,7 +85,7 @@ impl Settings {
             for key in FILES {
                 let Some(toml::Value::String(named)) = section_table.get_mut(key) else { continue };
                 let from = directory.join(&*named);
-                let content = std::fs::read(&from).ok().filter(|c| c.len() <= FILE_BYTES_MAX);
+                let content = FILE_LIMIT.read(&from).ok().map(|bytes| bytes.to_vec());
                 *named = match content {
                     Some(content) => {
                         let path = format!("{DIRECTORY}/{section}.{key}");

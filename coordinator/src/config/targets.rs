@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use proto::ApiError;
+use proto::input_file::InputLimit;
 use proto_types::{Code, file_text};
 use serde::Deserialize;
 use storage::bucket::{Bucket, BucketSettings};
@@ -37,13 +38,15 @@ impl BucketConfig {
     /// As the files say now.
     pub(crate) fn settings(&self) -> Result<BucketSettings, ApiError> {
         let refused = |text: String| ApiError::new(Code::InvalidConfig, text);
-        let read = |path: &Path| {
-            std::fs::read(path)
+        let read = |limit: InputLimit, path: &Path| {
+            limit
+                .read(path)
                 .map_err(|error| refused(format!("cannot read {}: {error}", path.display())))
         };
+        let ca_pem = self.ca.as_deref().map(|path| read(InputLimit::PEM, path)).transpose()?;
         let options: BTreeMap<String, String> = match &self.credentials {
             Some(path) => {
-                let text = read(path)?;
+                let text = read(InputLimit::CREDENTIAL, path)?;
                 let text = file_text(&text)
                     .ok_or_else(|| refused(format!("{} is no text", path.display())))?;
                 BucketSettings::read_options(&text)
@@ -56,7 +59,7 @@ impl BucketConfig {
             endpoint: self.endpoint.clone(),
             region: self.region.clone(),
             allow_http: self.allow_http,
-            ca_pem: self.ca.as_deref().map(read).transpose()?,
+            ca_pem: ca_pem.map(|pem| pem.to_vec()),
             options,
             ..BucketSettings::default()
         })
@@ -159,7 +162,8 @@ impl SnapshotsConfig {
         let refused = |what: String| {
             ApiError::new(Code::InvalidConfig, format!("{}: {what}", path.display()))
         };
-        let text = std::fs::read_to_string(path).map_err(|error| refused(error.to_string()))?;
+        let text =
+            InputLimit::CONFIG.read_text(path).map_err(|error| refused(error.to_string()))?;
         let sections: Sections =
             toml::from_str(&text).map_err(|error| refused(error.message().to_owned()))?;
         let file =

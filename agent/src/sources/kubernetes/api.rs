@@ -9,6 +9,7 @@ use ::kube::api::{GetParams, Request};
 use ::kube::config::{KubeConfigOptions, Kubeconfig};
 use ::kube::core::Status;
 use backon::{ExponentialBuilder, Retryable};
+use proto::certificate_time;
 use proto_types::Code;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -410,6 +411,11 @@ pub(crate) fn refusal(status: &Status, asked: &Asked) -> ApiFailure {
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
+    let clock =
+        source.and_then(|cause| certificate_time::explain(cause, "the server's certificate"));
+    if let Some(message) = clock {
+        return message;
+    }
     while let Some(cause) = source {
         let words = cause.to_string();
         if !text.contains(&words) {

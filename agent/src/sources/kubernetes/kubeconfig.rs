@@ -3,6 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use ::kube::config::{ExecInteractiveMode, Kubeconfig, KubeconfigError};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use proto::input_file::{self, InputLimit};
+use proto_types::file_text;
+use zeroize::Zeroizing;
 
 use super::api::{ApiFailure, Connection};
 use super::words;
@@ -80,11 +84,37 @@ fn at_home(path: PathBuf, home: Option<&Path>) -> PathBuf {
 pub(super) fn read(files: &[PathBuf]) -> Result<(Kubeconfig, String), ApiFailure> {
     let shown: Vec<String> = files.iter().map(crate::shown::path).collect();
     let what = format!("the kubeconfig {}", shown.join(" with "));
-    let merge = |merged: Kubeconfig, path: &PathBuf| merged.merge(Kubeconfig::read_from(path)?);
+    let merge = |merged: Kubeconfig, path: &PathBuf| merged.merge(read_one(path)?);
     match files.iter().try_fold(Kubeconfig::default(), merge) {
         Ok(merged) => Ok((merged, what)),
         Err(error) => Err(failure(what, &error)),
     }
+}
+
+/// Reads one kubeconfig with a size limit, which the library does not have.
+fn read_one(path: &Path) -> Result<Kubeconfig, KubeconfigError> {
+    let unreadable = |error| KubeconfigError::ReadConfig(error, path.to_owned());
+    let bytes = InputLimit::KUBECONFIG.read(path).map_err(unreadable)?;
+    if path.is_file() {
+        // Only the library's own reader resolves relative paths in the file.
+        return Kubeconfig::read_from(path);
+    }
+    let text = file_text(&bytes).map(Zeroizing::new);
+    Kubeconfig::from_yaml(&text.ok_or_else(|| unreadable(std::io::Error::other("it is not text")))?)
+}
+
+/// Loads a PEM file that a kubeconfig names into its `-data` field, so that the library does not read it without
+/// a size limit. Other errors are left for the library to report.
+fn embed_pem<T: From<String>>(path: Option<&str>, data: &mut Option<T>) -> Result<(), String> {
+    let Some(path) = path.filter(|_| data.is_none()) else { return Ok(()) };
+    match InputLimit::PEM.read(path) {
+        Ok(pem) => *data = Some(BASE64_STANDARD.encode(&*pem).into()),
+        Err(error) if input_file::is_too_large(&error) => {
+            return Err(format!("cannot read {}: {error}", crate::shown::path(path)));
+        }
+        Err(_) => {}
+    }
+    Ok(())
 }
 
 /// Settles what the library would take otherwise than people mean it. `is_asked`: somebody is at a terminal, whom a
@@ -108,6 +138,10 @@ pub(super) fn settle(
         let found = found.ok_or_else(|| {
             format!("the user {user:?} of its context {wanted:?} is in none of its files")
         })?;
+        if let Some(info) = &mut found.auth_info {
+            embed_pem(info.client_certificate.as_deref(), &mut info.client_certificate_data)?;
+            embed_pem(info.client_key.as_deref(), &mut info.client_key_data)?;
+        }
         let exec = found.auth_info.as_mut().and_then(|info| info.exec.as_mut());
         if let Some(exec) = exec.filter(|_| !is_asked) {
             // What it says would stand in a log, with whatever secrets it names.
@@ -116,6 +150,7 @@ pub(super) fn settle(
     }
     let cluster = file.clusters.iter_mut().find(|named| named.name == chosen.cluster);
     let Some(cluster) = cluster.and_then(|named| named.cluster.as_mut()) else { return Ok(()) };
+    embed_pem(cluster.certificate_authority.as_deref(), &mut cluster.certificate_authority_data)?;
     let is_tls = user.is_some()
         || cluster.insecure_skip_tls_verify == Some(true)
         || cluster.certificate_authority.is_some()

@@ -19,6 +19,7 @@ use hyper_util::client::legacy::connect::{self, HttpConnector};
 use hyper_util::client::proxy::matcher::Intercept;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use proto::env::Connection;
+use proto::input_file::InputLimit;
 use secrecy::ExposeSecret;
 use tokio::net::TcpStream;
 use tower::{BoxError, Service, ServiceBuilder};
@@ -106,7 +107,7 @@ impl TokenFile {
 
     fn read(path: &Path) -> Result<HeaderValue, AuthError> {
         let failed = |error| AuthError::ReadTokenFile(error, path.to_owned());
-        let token = std::fs::read_to_string(path).map_err(failed)?;
+        let token = InputLimit::CREDENTIAL.read_text(path).map_err(failed)?;
         if token.trim().is_empty() {
             return Err(failed(io::Error::other("it is empty")));
         }

@@ -1,10 +1,10 @@
 //! Files that people have of a NeuVector, read from this machine's disk.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use agent_neuvector::{ApiKey, BYTES_MAX, Export, Flaw, StoreSecret, VERSION_FILE};
+use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use zeroize::Zeroizing;
 
@@ -13,6 +13,8 @@ use crate::shown;
 
 /// Beneath the mount point of the controllers' volume.
 const ON_VOLUME: &str = "config/backup";
+
+const EXPORT_LIMIT: InputLimit = InputLimit::new(BYTES_MAX as usize, "a NeuVector export");
 
 type Files = BTreeMap<String, Zeroizing<Vec<u8>>>;
 
@@ -48,8 +50,9 @@ pub enum FileError {
 impl FileError {
     /// The stable code of this error.
     #[must_use]
-    pub const fn code(&self) -> Code {
+    pub fn code(&self) -> Code {
         match self {
+            Self::Unreadable { source, .. } if input_file::is_too_large(source) => Code::TooLarge,
             Self::Unreadable { .. } => Code::LocalIo,
             Self::Flawed { flaw, .. } => flaw.code(),
             Self::NoCredential { .. } => Code::InvalidArgument,
@@ -65,20 +68,16 @@ fn unreadable(path: &Path) -> impl Fn(std::io::Error) -> FileError {
     move |source| FileError::Unreadable { path: path.to_owned(), source }
 }
 
-fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, FileError> {
-    let (file, mut bytes) = (std::fs::File::open(path).map_err(unreadable(path))?, Vec::new());
-    let is_long = file.metadata().is_ok_and(|file| file.len() > BYTES_MAX);
-    if is_long
-        || file.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable(path))? as u64
-            > BYTES_MAX
-    {
-        return Err(flawed(path)(Flaw::TooLarge));
-    }
-    Ok(bytes.into())
+fn read(limit: InputLimit, path: &Path) -> Result<Zeroizing<Vec<u8>>, FileError> {
+    limit.read(path).map_err(unreadable(path))
 }
 
 /// The files of a directory whose paths `is_wanted` takes, and of the directories in it that it takes.
-fn read_all(root: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Files, FileError> {
+fn read_all(
+    limit: InputLimit,
+    root: &Path,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Files, FileError> {
     let (mut files, mut left) = (Files::new(), vec![String::new()]);
     while let Some(folder) = left.pop() {
         let directory = root.join(&folder);
@@ -88,7 +87,7 @@ fn read_all(root: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<Files, File
             match entry.file_type().map_err(unreadable(&entry.path()))?.is_dir() {
                 _ if !is_wanted(&path) => {}
                 true => left.push(path + "/"),
-                false => _ = files.insert(path, read(&entry.path())?),
+                false => _ = files.insert(path, read(limit, &entry.path())?),
             }
         }
     }
@@ -110,12 +109,12 @@ impl Saved {
     /// When it is none of these, or damaged.
     pub fn read(path: &Path) -> Result<Self, FileError> {
         if !path.is_dir() {
-            let export = Export::read(&read(path)?).map_err(flawed(path))?;
+            let export = Export::read(&read(EXPORT_LIMIT, path)?).map_err(flawed(path))?;
             return Ok(Self { export, secret: None });
         }
         let other = |words: &str| flawed(path)(Flaw::Other(words.to_owned()));
         if path.join(HEADER).is_file() {
-            let backup = Backup::of_files(&read_all(path, |_| true)?);
+            let backup = Backup::of_files(&read_all(EXPORT_LIMIT, path, |_| true)?);
             let Backup { export, secret, .. } =
                 backup.ok_or_else(|| other("its files are not those of one"))?;
             // As a file, so that it is held to the same.
@@ -129,7 +128,7 @@ impl Saved {
             .find(|at| at.join(VERSION_FILE).is_file());
         let volume = volume
             .ok_or_else(|| other("the directory has neither version.backup nor header.json"))?;
-        let files = read_all(&volume, |name| name.ends_with(".backup"))?;
+        let files = read_all(EXPORT_LIMIT, &volume, |name| name.ends_with(".backup"))?;
         let files = files.into_iter().map(|(name, bytes)| (name, bytes.to_vec())).collect();
         Ok(Self { export: Export::of_volume(&files).map_err(flawed(path))?, secret: None })
     }
@@ -141,9 +140,9 @@ impl Saved {
 /// When it has no key.
 pub fn read_secret(path: &Path) -> Result<StoreSecret, FileError> {
     if !path.is_dir() {
-        return StoreSecret::read(&read(path)?).map_err(flawed(path));
+        return StoreSecret::read(&read(InputLimit::SECRETS, path)?).map_err(flawed(path));
     }
-    let files = read_all(path, |name| name.parse::<u32>().is_ok())?;
+    let files = read_all(InputLimit::SECRETS, path, |name| name.parse::<u32>().is_ok())?;
     let secret = StoreSecret::of(files.iter().map(|(name, bytes)| (name.as_str(), &bytes[..])));
     match secret.is_empty() {
         true => {
@@ -158,7 +157,9 @@ pub fn read_secret(path: &Path) -> Result<StoreSecret, FileError> {
 /// # Errors
 /// When the file has something else.
 pub fn read_api_key(path: &Path) -> Result<ApiKey, FileError> {
-    let text = Zeroizing::new(proto_types::file_text(&read(path)?).unwrap_or_default());
+    let text = Zeroizing::new(
+        proto_types::file_text(&read(InputLimit::CREDENTIAL, path)?).unwrap_or_default(),
+    );
     let made = serde_json::from_str::<serde_json::Value>(&text).unwrap_or_default();
     let made = ["apikey_name", "apikey_secret"].map(|part| made["apikey"][part].as_str());
     let key = match made {
@@ -173,7 +174,9 @@ pub fn read_api_key(path: &Path) -> Result<ApiKey, FileError> {
 /// # Errors
 /// When the file has something else.
 pub fn read_password(path: &Path) -> Result<Zeroizing<String>, FileError> {
-    let text = Zeroizing::new(proto_types::file_text(&read(path)?).unwrap_or_default());
+    let text = Zeroizing::new(
+        proto_types::file_text(&read(InputLimit::CREDENTIAL, path)?).unwrap_or_default(),
+    );
     let line = text.trim_end_matches(['\r', '\n']);
     match line.is_empty() || line.contains('\n') {
         true => Err(FileError::NoCredential { path: path.to_owned(), what: "a password" }),

@@ -1,18 +1,15 @@
 //! Unseal keys in files: those that people have, and the one that a point keeps, which has the form that `vault
 //! operator init -format=json` prints.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use agent_archive::vault::{Keys, KeysError, Seal, Share};
+use proto::input_file::{self, InputLimit};
 use proto_types::Code;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::shown;
-
-/// A whole cluster's Secrets may be given.
-const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// The keys of one generation.
 #[derive(Clone, Default, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
@@ -75,19 +72,18 @@ pub enum KeyFileError {
 impl KeyFileError {
     /// The stable code of this error.
     #[must_use]
-    pub const fn code(&self) -> Code {
+    pub fn code(&self) -> Code {
         match self {
-            Self::Read { .. } => Code::LocalIo,
+            Self::Read { source, .. } => input_file::error_code(source),
             Self::Keys(error) => error.code(),
         }
     }
 }
 
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, KeyFileError> {
-    let mut bytes = Zeroizing::new(Vec::with_capacity(64 << 10));
-    let file = std::fs::File::open(path);
-    let read = file.and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map(|_| bytes).map_err(|source| KeyFileError::Read { path: path.to_owned(), source })
+    InputLimit::SECRETS
+        .read(path)
+        .map_err(|source| KeyFileError::Read { path: path.to_owned(), source })
 }
 
 /// The keys in a file of any form that people have, or in the files of a directory: a mounted Secret, or what Stash

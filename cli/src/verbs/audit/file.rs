@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use coordinator::audit::{AuditHead, encode_audit_entry};
 use coordinator::snapshot_file::{self, SnapshotFileError};
+use proto::input_file;
 use proto::v1;
 use proto_types::{Code, FleetId, LogTime};
 use serde::{Deserialize, Serialize};
@@ -79,7 +80,8 @@ pub(super) async fn read(
 }
 
 fn read_blocking(path: &Path, mut each: impl FnMut(&EntryView)) -> Result<Loaded> {
-    let mut file = File::open(path).map_err(|error| CliError::io("open", path, &error))?;
+    let mut file =
+        input_file::open_regular(path).map_err(|error| CliError::io("open", path, &error))?;
     let mut first = Vec::new();
     Read::by_ref(&mut file).take(4).read_to_end(&mut first).map_err(read_error(path))?;
     file.rewind().map_err(read_error(path))?;
@@ -151,8 +153,7 @@ fn export(
         })?;
         each(&view);
     }
-    line.clear();
-    if reader.read_line(&mut line).map_err(read_error(path))? > 0 {
+    if !reader.fill_buf().map_err(read_error(path))?.is_empty() {
         return Err(damaged(path, "it goes on behind its end"));
     }
     Ok(Loaded { head: opening.head, missing: 0, names: BTreeMap::new() })

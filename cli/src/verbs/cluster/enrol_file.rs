@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use agent::shown;
+use proto::input_file::InputLimit;
 use proto::v1;
 use proto_types::{Code, check_cluster_name};
 use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
 
 use crate::context::Context;
 use crate::enrol_token::EnrolToken;
@@ -45,7 +45,9 @@ struct View {
 }
 
 fn read(path: &Path) -> Result<Vec<Entry>> {
-    let text = std::fs::read_to_string(path).map_err(|error| CliError::io("read", path, &error))?;
+    let text = InputLimit::CLUSTER_LIST
+        .read_text(path)
+        .map_err(|error| CliError::io("read", path, &error))?;
     let wrong = |why: String| {
         CliError::new(Code::InvalidConfig, format!("{}: {why}", shown::path(path))).with_remedy(
             "write a list `clusters:` of `name:` and, where you want, `labels:` with text values",
@@ -66,7 +68,7 @@ fn read(path: &Path) -> Result<Vec<Entry>> {
 
 /// The token that an earlier run wrote, if the fleet would still take it.
 fn still_open(path: &Path, open: &[v1::OpenToken]) -> Option<String> {
-    let text = std::fs::read_to_string(path).map(Zeroizing::new).ok()?;
+    let text = InputLimit::CREDENTIAL.read_text(path).ok()?;
     let hash = EnrolToken::from_text(&text).ok()?.hash();
     let token = open.iter().find(|token| token.token_hash[..] == hash[..8])?;
     Some(views::time(token.expires_ms))
@@ -146,7 +148,7 @@ pub(super) async fn enroll(
                     .unwrap_or_else(|| "-".to_owned()),
             ]);
         }
-        format!("{}\nOn each: strongroom agent enroll TOKEN --dir DIR\n", rows.render())
+        format!("{}\nOn each: strongroom agent enroll TOKEN --dir DIR\n", rows.render_unbroken())
     })
 }
 

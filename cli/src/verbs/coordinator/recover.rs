@@ -1,6 +1,7 @@
 //! `strongroom coordinator recover` and `move`: what is done to one coordinator by hand, on its own
 //! host, when the fleet around it is lost or it gets another address.
 
+use std::io::{BufRead, Read};
 use std::path::PathBuf;
 
 use agent::shown::plain;
@@ -107,6 +108,9 @@ pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Resul
     show(&plan, Some(index.get()), context)
 }
 
+/// Longer than any coordinator name.
+const ANSWER_BYTES_MAX: u64 = 1024;
+
 async fn ask(plan: &Plan, context: &Context) -> Result<String> {
     context.screen.note(&format!(
         "type the name of this coordinator ({}) to go on:",
@@ -114,7 +118,7 @@ async fn ask(plan: &Plan, context: &Context) -> Result<String> {
     ));
     let reading = context.env.blocking("ask", || {
         let mut line = String::new();
-        std::io::stdin().read_line(&mut line).map(|_| line)
+        std::io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut line).map(|_| line)
     });
     reading
         .await

@@ -13,6 +13,7 @@ use proto::authority::{
 };
 use proto::env::Env;
 use proto::identity::{Identity, Party};
+use proto::input_file::InputLimit;
 use proto::tls::TlsFiles;
 use proto_types::{Code, FleetId, LogTime, NodeId};
 use serde::Serialize;
@@ -105,7 +106,7 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
 }
 
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>> {
-    std::fs::read(path).map(Zeroizing::new).map_err(|error| CliError::io("read", path, &error))
+    InputLimit::PEM.read(path).map_err(|error| CliError::io("read", path, &error))
 }
 
 fn present_authority(files: &AuthorityFiles) -> Result<Intermediate> {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use agent::OpenedPoint;
 use agent::shown;
 use clap::Args;
+use proto::input_file::InputLimit;
 use proto_types::{Code, PointName, check_cluster_name};
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -136,9 +137,9 @@ fn write(recovered: &[Keys], out: &Path) -> Result<()> {
     let mut made = Vec::new();
     // Of a run before this one.
     let is_there = |keys: &&Keys| {
-        keys.files
-            .iter()
-            .all(|(path, text)| std::fs::read(path).is_ok_and(|there| there == text.as_bytes()))
+        keys.files.iter().all(|(path, text)| {
+            InputLimit::CREDENTIAL.read(path).is_ok_and(|there| *there == text.as_bytes())
+        })
     };
     for keys in recovered.iter().filter(|keys| !is_there(keys)) {
         private_file::make_directory(&keys.view.directory)?;

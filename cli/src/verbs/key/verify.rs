@@ -1,12 +1,12 @@
 //! `strongroom key verify`: proves that shares open a real key bundle, of an exported point or taken
 //! from a coordinator's disk. Writes nothing, not even what was seen.
 
-use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use bundle::{Expect, Keyring};
 use clap::Args;
+use proto::input_file::{self, InputLimit};
 use proto_types::{BundleKind, Code, LEAD_BYTES, SignedHeader};
 use serde::Serialize;
 
@@ -16,7 +16,7 @@ use crate::error::{CliError, Result};
 use crate::recovery::Recovery;
 
 /// A key bundle is a keyring and the sources' secrets: larger ones are none.
-const KEY_BUNDLE_BYTES_MAX: u64 = 256 << 20;
+const KEY_BUNDLE_LIMIT: InputLimit = InputLimit::new(256 << 20, "a key bundle");
 
 /// Arguments of `key verify`.
 #[derive(Debug, Args)]
@@ -148,22 +148,17 @@ fn open_bundle(arguments: &VerifyArgs, recovery: &Recovery) -> Result<VerifyView
 /// Whether a file is a bundle as coordinators keep them, and so no export.
 fn is_bundle(path: &Path) -> Result<bool> {
     let mut lead = Vec::with_capacity(LEAD_BYTES);
-    File::open(path)
+    input_file::open_regular(path)
         .and_then(|file| file.take(LEAD_BYTES as u64).read_to_end(&mut lead))
         .map_err(|error| CliError::io("read", path, &error))?;
     Ok(BundleKind::from_lead(&lead).err().is_none_or(|error| error.is_newer()))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(KEY_BUNDLE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|error| CliError::io("read", path, &error))?;
-    if bytes.len() as u64 > KEY_BUNDLE_BYTES_MAX {
-        return Err(CliError::new(
-            Code::TooLarge,
-            format!("{} is too large for a key bundle", agent::shown::path(path)),
-        ));
-    }
-    Ok(bytes)
+    let mut bytes =
+        KEY_BUNDLE_LIMIT.read(path).map_err(|error| match input_file::is_too_large(&error) {
+            true => CliError::new(Code::TooLarge, format!("{}: {error}", agent::shown::path(path))),
+            false => CliError::io("read", path, &error),
+        })?;
+    Ok(std::mem::take(&mut *bytes))
 }

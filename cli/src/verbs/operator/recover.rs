@@ -7,6 +7,7 @@ use clap::Args;
 use coordinator::config::Config;
 use proto::authority::{certificate_digest, certificates_of};
 use proto::fleet_client::{FleetClient, RetryPolicy};
+use proto::input_file::InputLimit;
 use proto::v1;
 use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{AdminAdmission, Code};
@@ -84,7 +85,7 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<Enr
         })
         .await?;
     let path = &config.tls.ca;
-    let trusted = std::fs::read(path).map_err(|error| CliError::io("read", path, &error))?;
+    let trusted = InputLimit::PEM.read(path).map_err(|error| CliError::io("read", path, &error))?;
     let roots = certificates_of(&trusted)?;
     let mut known = roots.iter().map(|root| certificate_digest(root));
     token.root = known.find(|root| root[..] == answer.root_sha256[..]).ok_or_else(|| {

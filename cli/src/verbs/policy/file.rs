@@ -1,10 +1,10 @@
 //! A policy file from the disk, or the default.
 
-use std::io::Read;
 use std::path::Path;
 
 use agent::shown;
-use coordinator::policy_file::{BYTES_MAX, DEFAULT, Keep, PolicyFile, Rule};
+use coordinator::policy_file::{DEFAULT, Keep, LIMIT, PolicyFile, Rule};
+use proto::input_file;
 use proto::v1;
 use proto_types::{Code, file_text};
 
@@ -44,15 +44,9 @@ pub(crate) fn warn(file: &PolicyFile, context: &Context) {
 
 fn text(path: &Path) -> Result<String> {
     let refused = |why| CliError::new(Code::InvalidConfig, format!("{} {why}", shown::path(path)));
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)
-        .and_then(|file| file.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
-        .map_err(|error| CliError::io("read", path, &error))?;
-    if bytes.len() > BYTES_MAX {
-        return Err(refused(format!(
-            "is longer than the {} KiB of a policy file",
-            BYTES_MAX >> 10
-        )));
-    }
+    let bytes = LIMIT.read(path).map_err(|error| match input_file::is_too_large(&error) {
+        true => refused(format!("cannot be read: {error}")),
+        false => CliError::io("read", path, &error),
+    })?;
     file_text(&bytes).ok_or_else(|| refused("is no text: save it as UTF-8".to_owned()))
 }

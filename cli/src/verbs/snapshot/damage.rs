@@ -6,6 +6,7 @@ use std::io::BufReader;
 use std::path::Path;
 
 use coordinator::snapshot_file::{self, Inspection, SnapshotFileError, Usable};
+use proto::input_file;
 use proto_types::{BundleId, Code};
 use serde::Serialize;
 
@@ -98,7 +99,8 @@ fn refuse(error: &SnapshotFileError, path: &Path) -> (CliError, Option<Usable>) 
     if !error.is_damage() {
         return (refused, None);
     }
-    let salvaged = File::open(path).ok().and_then(|file| snapshot_file::salvage(file).ok());
+    let salvaged =
+        input_file::open_regular(path).ok().and_then(|file| snapshot_file::salvage(file).ok());
     let Some(usable) = salvaged else {
         let remedy = "use another copy, or an older snapshot: nothing of this file can be restored";
         return (refused.with_remedy(remedy), None);

@@ -1,13 +1,13 @@
 //! A snapshot read for a restore: what the fleet has not yet, one thing after the other.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use coordinator::snapshot_file::{self, Entry, SnapshotFileError};
+use proto::input_file;
 use proto_types::BundleId;
 use tokio::sync::mpsc;
 
@@ -57,7 +57,8 @@ pub(super) fn read_snapshot(
     items: &mpsc::Sender<Item>,
 ) -> Result<()> {
     for state in [false, true] {
-        let file = File::open(path).map_err(|error| CliError::io("open", path, &error))?;
+        let file =
+            input_file::open_regular(path).map_err(|error| CliError::io("open", path, &error))?;
         let each = |entry, bytes, content: &mut dyn Read| {
             let is_due = {
                 let done = done.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,5 +1,6 @@
 //! How the nodes stand, what would be done to them, and what is refused before anything is.
 
+use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256};
 
 use super::send::knows_root;
@@ -135,7 +136,7 @@ impl State<'_> {
         }
         if let Some(path) = &self.vault.keys_to {
             let is_other =
-                path.exists() && std::fs::read(path).ok().as_deref() != Some(&self.keys.bytes());
+                path.exists() && InputLimit::SECRETS.read(path).ok() != Some(self.keys.bytes());
             if is_other || self.past.opened.is_none() {
                 let what = if is_other {
                     "is there already"

@@ -1,0 +1,151 @@
+//! Reads input files with a size limit. Every file that a user names, on the command line or in a config, and that is
+//! loaded into memory is read here. The limit also applies to pipes and devices, which have no length.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+
+use proto_types::Code;
+use zeroize::Zeroizing;
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+
+/// The maximum size of one kind of input file.
+#[derive(Debug, Clone, Copy)]
+pub struct InputLimit {
+    bytes: usize,
+    kind: &'static str,
+}
+
+impl InputLimit {
+    /// Keys, tokens, passwords and bucket credentials.
+    pub const CREDENTIAL: Self = Self::new(MIB, "a key, token or password file");
+    /// Certificates, CA bundles and TLS keys.
+    pub const PEM: Self = Self::new(4 * MIB, "a PEM file");
+    /// The TOML config of an agent, a coordinator or a user.
+    pub const CONFIG: Self = Self::new(4 * MIB, "a config file");
+    /// Keys of Vault or NeuVector, which may be part of a dump of all Secrets of a cluster.
+    pub const SECRETS: Self = Self::new(16 * MIB, "a file of keys or Secrets");
+    /// The list for `cluster enroll --file`.
+    pub const CLUSTER_LIST: Self = Self::new(16 * MIB, "a cluster list");
+    /// A kubeconfig, which may embed the certificates of thousands of clusters.
+    pub const KUBECONFIG: Self = Self::new(32 * MIB, "a kubeconfig");
+
+    /// A limit that a file format defines. `kind` completes the phrase "the limit for".
+    #[must_use]
+    pub const fn new(bytes: usize, kind: &'static str) -> Self {
+        Self { bytes, kind }
+    }
+
+    /// Reads a whole file. The result is wiped when it is dropped, and no other copy stays in memory.
+    ///
+    /// # Errors
+    /// When the file cannot be read or exceeds the limit; [`is_too_large`] tells the two apart.
+    pub fn read(self, path: impl AsRef<Path>) -> io::Result<Zeroizing<Vec<u8>>> {
+        self.read_file(File::open(path)?)
+    }
+
+    /// Reads a whole file as UTF-8.
+    ///
+    /// # Errors
+    /// As [`Self::read`], and when the file is not UTF-8.
+    pub fn read_text(self, path: impl AsRef<Path>) -> io::Result<Zeroizing<String>> {
+        match std::str::from_utf8(&self.read(path)?) {
+            Ok(text) => Ok(text.to_owned().into()),
+            Err(_) => Err(io::Error::new(ErrorKind::InvalidData, "it is not valid UTF-8")),
+        }
+    }
+
+    /// Reads an open file, such as standard input, to its end.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_file(self, file: File) -> io::Result<Zeroizing<Vec<u8>>> {
+        let expected = match usize::try_from(file.metadata()?.len()) {
+            // Pipes, devices and files in /proc report no length.
+            Ok(0) => self.bytes,
+            Ok(length) if length <= self.bytes => length,
+            _ => return Err(self.exceeded()),
+        };
+        // Reserved at once, because a reallocation would leave a copy of a secret behind.
+        let mut buffer = Vec::new();
+        buffer.try_reserve_exact(expected + 1)?;
+        let content = match file.take(self.bytes as u64 + 1).read_to_end(&mut buffer) {
+            Ok(length) if length > self.bytes => Err(self.exceeded()),
+            Ok(length) if length == expected => return Ok(buffer.into()),
+            Ok(_) => Ok(buffer.clone().into()),
+            Err(error) => Err(error),
+        };
+        // `Zeroizing` would also write to all reserved pages that were never used.
+        buffer.fill(0);
+        zeroize::optimization_barrier(buffer.as_slice());
+        content
+    }
+
+    /// The error for input that exceeds this limit.
+    #[must_use]
+    pub fn exceeded(self) -> io::Error {
+        let size = match self.bytes {
+            bytes if bytes >= MIB => format!("{} MiB", bytes / MIB),
+            bytes => format!("{} KiB", bytes / KIB),
+        };
+        let message = format!("it is larger than {size}, the limit for {}", self.kind);
+        io::Error::new(ErrorKind::FileTooLarge, message)
+    }
+}
+
+/// Whether an error comes from an [`InputLimit`], and not from the operating system.
+#[must_use]
+pub fn is_too_large(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::FileTooLarge && error.raw_os_error().is_none()
+}
+
+/// The code for an error while reading an input file.
+#[must_use]
+pub fn error_code(error: &io::Error) -> Code {
+    if is_too_large(error) { Code::InvalidArgument } else { Code::LocalIo }
+}
+
+/// Opens a file that is too large for memory and is read more than once, such as an exported backup. A pipe cannot
+/// be read twice, and opening it again would block forever.
+///
+/// # Errors
+/// When it cannot be opened or is not a regular file.
+pub fn open_regular(path: &Path) -> io::Result<File> {
+    let metadata = path.metadata()?;
+    // Reading a directory fails with the system's own message.
+    if !metadata.is_file() && !metadata.is_dir() {
+        let message = "it is a pipe or a device; save its content to a regular file first";
+        return Err(io::Error::new(ErrorKind::InvalidInput, message));
+    }
+    File::open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::fd::OwnedFd;
+
+    use super::*;
+
+    #[test]
+    fn input_is_accepted_up_to_exactly_the_limit() {
+        let limit = InputLimit::new(KIB, "a test file");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("input");
+        for length in [0, 1, KIB - 1, KIB, KIB + 1] {
+            let content = vec![b'x'; length];
+            std::fs::write(&path, &content).unwrap();
+            let (reader, mut writer) = io::pipe().unwrap();
+            writer.write_all(&content).unwrap();
+            drop(writer);
+            for read in [limit.read(&path), limit.read_file(OwnedFd::from(reader).into())] {
+                match read {
+                    Ok(bytes) => assert!(length <= KIB && *bytes == content, "{length}"),
+                    Err(error) => assert!(length > KIB && is_too_large(&error), "{length}"),
+                }
+            }
+        }
+    }
+}
