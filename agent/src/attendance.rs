@@ -58,7 +58,10 @@ impl Attendance {
         directory: SessionId,
         place: SessionId,
     ) -> Self {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        // A sandbox may hide /proc/sys.
+        let mut host_files = ["/proc/sys/kernel/hostname", "/etc/hostname"].into_iter();
+        let host = host_files.find_map(|path| std::fs::read_to_string(path).ok());
+        let host = host.unwrap_or_else(|| "an unknown host".to_owned());
         let process = AgentProcess {
             directory_id: Bytes::copy_from_slice(directory.as_bytes()),
             place_id: Bytes::copy_from_slice(place.as_bytes()),

@@ -93,6 +93,7 @@ mod retention_policy;
 mod retention_restic;
 mod retention_safety;
 mod rolled_back;
+mod sandboxed_agent;
 mod schedule;
 mod shells;
 mod signals;
