@@ -56,7 +56,7 @@ pub fn cells(line: &str) -> impl Iterator<Item = &str> {
     line.split("  ").map(str::trim).filter(|cell| !cell.is_empty())
 }
 
-/// The words of a text. Short numbers such as ages and free space change by themselves, so they are all `#`.
+/// The words of a text. Short numbers such as ages and free space change between runs, so they are all `#`.
 fn words(text: &str) -> Vec<&str> {
     let is_number = |word: &str| {
         word.len() < 8

@@ -11,7 +11,7 @@ use clap::{CommandFactory, ValueHint};
 
 use crate::{Ran, run_in};
 
-/// One command line per flag. `@` stands for a file that is loaded and has a size limit. `@streamed` stands for one
+/// One command line per flag. `@` is a file that is loaded and has a size limit. `@streamed` is one
 /// that can have any size, and is refused for its content. `{a,b}` repeats the line for each alternative.
 const COMMANDS: &str = "
 agent {run,rbac} --config @
@@ -201,7 +201,7 @@ impl Files {
     }
 }
 
-/// Describes the problem unless the command failed by itself with an error that contains all of `parts`.
+/// Describes the problem unless the command exited with an error that contains all of `parts`.
 fn problem(what: &str, ran: &Ran, parts: &[&str]) -> Option<String> {
     let is_refused = (1..=9).contains(&ran.code) && parts.iter().all(|p| ran.stderr.contains(p));
     (!is_refused).then(|| format!("{what}: exit {}: {}", ran.code, ran.stderr))
