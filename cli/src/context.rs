@@ -135,7 +135,7 @@ impl Context {
         let is_behind = match tokio::time::timeout(LOOK, looked).await {
             Ok(Ok(is_behind)) => is_behind,
             Ok(Err(error)) => {
-                self.screen.note(&format!("the fleet's authority is not followed: {error}"));
+                self.screen.warn(&format!("the fleet's authority is not followed: {error}"));
                 false
             }
             // The next verb asks again.
@@ -159,10 +159,10 @@ impl Context {
                 }
             }
             Ok(Err(error)) => {
-                self.screen.note(&format!("your certificate is not renewed: {error}"))
+                self.screen.warn(&format!("your certificate is not renewed: {error}"))
             }
             Err(_) => {
-                self.screen.note("your certificate is not renewed: the fleet does not answer")
+                self.screen.warn("your certificate is not renewed: the fleet does not answer")
             }
         }
     }

@@ -111,7 +111,7 @@ impl Maker {
                     ));
                 }
             }
-            None => context.screen.note(&format!(
+            None => context.screen.warn(&format!(
                 "the token pins the recovery key that the coordinators named, {said}: compare it, \
                  or give recovery.pub with --recovery-key"
             )),

@@ -10,7 +10,7 @@ use cli::args::{self, Cli, Format, Parsed};
 use cli::context::Context;
 use cli::error::{CliError, Result};
 use cli::log_file::Log;
-use cli::output::Screen;
+use cli::output::{Screen, final_report};
 use cli::telemetry;
 use proto_types::Code;
 
@@ -61,12 +61,12 @@ fn start(cli: Cli) -> Result<()> {
 }
 
 fn end(result: Result<()>, format: Format) -> ExitCode {
-    let Err(error) = result else { return ExitCode::SUCCESS };
-    if let Some(text) = error.render(format) {
+    let error = result.err();
+    if let Some(text) = final_report(error.as_ref().and_then(|error| error.render(format))) {
         // There is nobody left to tell that standard error is closed.
         let _ = Log.write_all(text.as_bytes());
     }
-    error.exit_code()
+    error.map_or(ExitCode::SUCCESS, |error| error.exit_code())
 }
 
 fn bug() -> CliError {

@@ -2,11 +2,13 @@
 //! on a terminal. A reader that goes away ends the verb quietly.
 
 mod fit;
+mod warnings;
 
 pub use proto_types::count;
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
+pub use warnings::final_report;
 
 use agent::shown::{plain, plain_json, plain_lines};
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
@@ -20,6 +22,8 @@ use proto_types::Code;
 
 /// More than the largest secret answer, 64 shares, so that it never grows and leaves a copy behind.
 const SECRET_BYTES_MAX: usize = 32 * 1024;
+
+const WARNING_PREFIX: &str = "warning: ";
 
 /// Longer lines of prose are hard to read.
 const WIDE: u16 = 100;
@@ -89,15 +93,27 @@ impl Screen {
         self.text(&format!("{line}\n"))
     }
 
-    /// Prints a value for programs, on one line.
+    /// Prints a value as one line of JSON. An object also gets the queued warnings.
     ///
     /// # Errors
     /// As [`Screen::text`].
     pub fn json(&self, value: &impl Serialize) -> Result<()> {
-        let text = serde_json::to_string(value).map_err(|error| {
-            CliError::new(Code::Internal, format!("the answer cannot be put as JSON: {error}"))
-        })?;
-        self.line(&plain_json(&text))
+        self.line(&plain_json(&warnings::attach(to_json(value)?)))
+    }
+
+    /// Like [`Screen::show`], for backed-up data such as a Vault secret: never adds a `warnings` field.
+    ///
+    /// # Errors
+    /// As [`Screen::text`].
+    pub fn show_data<T: Serialize>(
+        &self,
+        value: &T,
+        text: impl FnOnce(&T) -> String,
+    ) -> Result<()> {
+        match self.format {
+            Format::Json => self.line(&plain_json(&to_json(value)?)),
+            Format::Table => self.text(&text(value)),
+        }
     }
 
     /// Prints `value` for programs, or what `people` writes for people.
@@ -143,12 +159,20 @@ impl Screen {
         File::from(out).write_all(bytes).map_err(failed)
     }
 
-    /// Writes a line for people to standard error; nothing for programs, whose standard error
-    /// holds errors only.
+    /// Reports a warning: on standard error for table output, or in the `warnings` array of JSON output. Call it
+    /// before [`Screen::show`].
+    pub fn warn(&self, message: &str) {
+        self.note(&format!("{WARNING_PREFIX}{message}"));
+    }
+
+    /// Prints a hint or a progress message on standard error. JSON output omits it, unless it starts with
+    /// `warning: `, which makes it a [warning](Screen::warn).
     pub fn note(&self, line: &str) {
         if self.format == Format::Table {
             // A note nobody can read is not worth failing for.
             let _ = writeln!(std::io::stderr().lock(), "{}", plain(line));
+        } else if let Some(message) = line.strip_prefix(WARNING_PREFIX) {
+            warnings::queue(message);
         }
     }
 
@@ -174,6 +198,12 @@ impl Screen {
         );
         bar
     }
+}
+
+fn to_json(value: &impl Serialize) -> Result<String> {
+    serde_json::to_string(value).map_err(|error| {
+        CliError::new(Code::Internal, format!("cannot encode the result as JSON: {error}"))
+    })
 }
 
 /// A table with a head and without lines, as `kubectl` prints them.

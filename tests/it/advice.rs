@@ -51,7 +51,7 @@ async fn advice_on_origin_and_freshness_ends_when_this_machine_knows_the_cluster
 }
 
 #[tokio::test]
-async fn advice_names_the_cluster_that_was_meant_and_a_label_that_is_two() {
+async fn advice_names_the_cluster_that_was_meant() {
     let fleet = Shared::fleet().await;
     let name = format!("lighthouse-{}", fleet.cluster());
     let agent = Agent::enrol(&fleet, &name, &fleet.scratch("source"), &[]).await;
@@ -83,18 +83,6 @@ async fn advice_names_the_cluster_that_was_meant_and_a_label_that_is_two() {
     holds.env("TZ", "XXX-2");
     let holds = Cli::finish(holds).await.success().stdout;
     assert!(holds.contains("2033-06-30 12:00:00"), "{holds}");
-
-    let (new, key) = (format!("buoy-{}", fleet.cluster()), "ab".repeat(32));
-    for verb in [
-        &["cluster", "register", &new, "--signing-key", &key][..],
-        &["cluster", "enroll", "unused"],
-        &["cluster", "token", "create", "--count", "1"],
-    ] {
-        for (label, is_told) in [("a=b,c=d", true), ("city=Berlin, Mitte", false)] {
-            let said = for_people(cli, &[verb, &["--label", label]].concat()).await.stderr;
-            assert_eq!(said.contains("--label makes one label"), is_told, "{verb:?}: {said}");
-        }
-    }
 }
 
 #[tokio::test]

@@ -226,7 +226,7 @@ async fn filters(fleet: &Fleet, all: &[Value]) {
     assert!(!since.is_empty() && since.iter().all(|e| e["time"].as_str() >= Some(cut)));
     let slips = ["audit", "list", "--act", "commit-piont", "--actor", "agent"];
     let told = Cli::finish(cli.command_for_people(&slips)).await.success().stderr;
-    assert!(told.contains("--act \"commit-piont\": nothing in the whole log has it"), "{told}");
+    assert!(told.contains("--act \"commit-piont\" matches no event"), "{told}");
     assert!(!told.contains("--actor"), "{told}");
     let refused = cli.run(&["audit", "list", "--cluster", "nowhere"]).await;
     refused.assert_refused("no such cluster", Code::ClusterNotFound, &["nowhere"]);

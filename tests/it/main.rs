@@ -117,4 +117,5 @@ mod vault_files;
 mod vault_kubevault;
 mod vault_secrets;
 mod vault_state;
+mod warnings;
 mod way_back;

@@ -156,7 +156,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let limit = if arguments.limit == 0 { u64::MAX } else { arguments.limit };
     let entries = find(arguments, since, until, limit, context).await?;
     if entries.is_empty() {
-        tell_strangers(arguments, context).await?;
+        warn_unmatched(arguments, context).await?;
     }
     context.screen.show(&entries, |entries| match entries.is_empty() {
         true => "no acts\n".to_owned(),
@@ -195,18 +195,27 @@ async fn find(
     }
 }
 
-/// Tells which act or actor stands nowhere in the log: that is a slip, and not that nobody did it.
-async fn tell_strangers(arguments: &ListArgs, context: &Context) -> Result<()> {
-    let ListArgs { file, stale, act, actor, .. } = arguments.clone();
+/// Explains an empty list: names each filter that matches no event in the whole log, or else the combination.
+async fn warn_unmatched(arguments: &ListArgs, context: &Context) -> Result<()> {
+    let ListArgs { file, stale, act, actor, cluster, since, until, refused, .. } =
+        arguments.clone();
     let all = ListArgs { file, stale, ..ListArgs::default() };
-    for (option, word, alone) in [
+    let mut is_combination = since.is_some() || until.is_some() || refused;
+    let mut is_explained = false;
+    for (flag, value, alone) in [
         ("--act", &act, ListArgs { act: act.clone(), ..all.clone() }),
         ("--actor", &actor, ListArgs { actor: actor.clone(), ..all.clone() }),
+        ("--cluster", &cluster, ListArgs { cluster: cluster.clone(), ..all.clone() }),
     ] {
-        let Some(word) = word else { continue };
+        let Some(value) = value else { continue };
+        is_combination = true;
         if find(&alone, None, None, 1, context).await?.is_empty() {
-            context.screen.note(&format!("{option} {word:?}: nothing in the whole log has it"));
+            context.screen.warn(&format!("{flag} {value:?} matches no event in the audit log"));
+            is_explained = true;
         }
+    }
+    if is_combination && !is_explained {
+        context.screen.warn("no audit event matches all of the given filters");
     }
     Ok(())
 }

@@ -120,7 +120,7 @@ async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
     let Listed { points, revoked } = listed(&client, &cluster, arguments.stale, limit).await?;
     let revoked: Vec<&str> = revoked.iter().map(String::as_str).collect();
     if let Some(line) = revoked_line(&revoked) {
-        context.screen.note(&line);
+        context.screen.warn(&line);
     }
     let points: Vec<PointView> = points.iter().map(PointView::from).collect();
     context.screen.show(&points, |points| {
@@ -199,7 +199,7 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     let point = format!("{cluster}@{}", info.sequence);
     for proof in info.proofs.iter().filter(|proof| proof.state != "proved") {
         let ProofInfo { source, state, reason } = proof;
-        context.screen.note(&format!("warning: in {point} source {source} is {state}: {reason}"));
+        context.screen.warn(&format!("in {point} source {source} is {state}: {reason}"));
     }
     let (bar, progress) = progress::shown(&context.screen);
     let written = write_export(&found.store, &arguments.out, &context.env, progress).await;

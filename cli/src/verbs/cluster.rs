@@ -69,9 +69,9 @@ pub struct RegisterArgs {
     /// file with it, or the signing.key file itself, of which only the public half is sent
     #[arg(long, value_name = "FILE|HEX")]
     pub signing_key: String,
-    /// A label, for policies; may stand several times
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
-    pub labels: Vec<(String, String)>,
+    /// A label, for policies; separate several with commas, or repeat the flag
+    #[arg(long = "label", value_name = "KEY=VALUE")]
+    pub labels: Vec<String>,
     /// UID of the cluster's kube-system namespace
     #[arg(long, value_name = "UID", default_value = "")]
     pub kube_system_uid: String,
@@ -131,8 +131,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
 async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
     check_cluster_name(&arguments.name).map_err(|error| CliError::usage(error.to_string()))?;
     let signing_key: SigningPublicKey = key_files::signing_public(&arguments.signing_key)?;
-    label::warn(&arguments.labels, &context.screen);
-    let labels = labels(arguments.labels)?;
+    let labels = label::from_flags(&arguments.labels, &context.screen)?;
     let (operator, client) = operator::connect(context)?;
     let mut heads = KnownHeads::load(&operator.pins)?;
     let request = v1::RegisterClusterRequest {

@@ -105,6 +105,6 @@ fn warn(export: &Export, file: &Path, context: &Context) {
     let lacking = export.lacking();
     if !lacking.is_empty() {
         let (file, lacking) = (agent::shown::path(file), lacking.join(", "));
-        context.screen.note(&format!("{file} is incomplete: it lacks all of {lacking}"));
+        context.screen.warn(&format!("{file} is incomplete: it lacks all of {lacking}"));
     }
 }

@@ -376,7 +376,7 @@ impl Found {
         let opened = opened?;
         match saved {
             // A restore does not wait for a disk that this machine's notes are on.
-            Err(error) if self.from_file => context.screen.note(&format!("warning: {error}")),
+            Err(error) if self.from_file => context.screen.warn(&error.to_string()),
             saved => saved?,
         }
         Ok(opened)

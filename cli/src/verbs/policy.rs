@@ -2,6 +2,7 @@
 
 pub(crate) mod file;
 pub(crate) mod protection;
+mod selectors;
 mod show;
 
 use std::path::PathBuf;
@@ -42,7 +43,7 @@ pub enum Verb {
 pub struct CheckArgs {
     /// The file, or `default`
     pub file: PathBuf,
-    /// Leave out its tests, which need the fleet
+    /// Do not contact the coordinators: skip the tests and the check for selectors that match no cluster
     #[arg(long)]
     pub offline: bool,
 }
@@ -134,6 +135,9 @@ async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
         let offline = "`--offline` checks the file without its tests, which need the fleet";
         let (_, client) = operator::connect(context).map_err(|error| error.and_remedy(offline))?;
         checked(&client, &message).await?;
+        selectors::check(&file, &client, context).await?;
+    } else if !arguments.offline {
+        selectors::check_if_reachable(&file, context).await;
     }
     let view = CheckedView {
         tests: file.tests(),
@@ -161,6 +165,7 @@ async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
     file::warn(&read, context);
     let (_, client) = operator::connect(context)?;
     let view = judge(&client, Some(Change::File(file)), &arguments.detail, false).await?;
+    selectors::check(&read, &client, context).await?;
     context.screen.show(&view, |view| {
         let then = match (view.keeps_less, &arguments.detail.cluster) {
             (true, _) => "It keeps less: applied, it is an act that waits.\n",
@@ -184,6 +189,7 @@ async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
     file::warn(&read, context);
     let (_, client) = operator::connect(context)?;
     let policies = SetView::from(checked(&client, &file).await?.policies.unwrap_or_default());
+    selectors::check(&read, &client, context).await?;
     let diff = judge(&client, Some(Change::File(file.clone())), &Detail::default(), false).await?;
     if !read.policies.list.is_empty() {
         let level = listing::brief(&client, false).await?.level;

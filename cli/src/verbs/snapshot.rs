@@ -259,7 +259,7 @@ async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
         }
         let _ = std::fs::remove_file(&partial);
         retries += 1;
-        context.screen.note(&format!(
+        context.screen.warn(&format!(
             "the snapshot did not come to its end ({}: {}); saving it again through the new leader",
             error.code(),
             error.message()

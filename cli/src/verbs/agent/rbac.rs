@@ -110,7 +110,7 @@ async fn of_objects(
 ) -> Result<Vec<serde_json::Value>> {
     let kinds = Kinds::discover(api).await?;
     for group in kinds.unread().filter(|group| source.policy.lists(group)) {
-        context.screen.note(&format!(
+        context.screen.warn(&format!(
             "the server behind {} does not answer: rights for its kinds are missing here; print them \
              again when it does, or exclude the group",
             group.group

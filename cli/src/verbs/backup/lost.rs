@@ -89,7 +89,7 @@ impl Lost<'_> {
         let history = match found.await {
             Ok(history) => history,
             Err(failed) => {
-                context.screen.note(&format!("other points were not searched: {failed}"));
+                context.screen.warn(&format!("other points were not searched: {failed}"));
                 return error;
             }
         };

@@ -63,8 +63,8 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
     )?;
     let (point, incomplete, unconfirmed) = take(&socket, request, context).await?;
     if unconfirmed {
-        context.screen.note(
-            "warning: unconfirmed. One coordinator acknowledged the point, and no second one of agent.toml \
+        context.screen.warn(
+            "unconfirmed. One coordinator acknowledged the point, and no second one of agent.toml \
              answered the agent: `strongroom backup list` shows whether the fleet has it",
         );
     }

@@ -105,7 +105,7 @@ pub(super) async fn export(
     let wanted = wanted(&offline, arguments, at.as_ref().map(|at| at.time));
     let about = offline.about().clone();
     for problem in &about.problems {
-        context.screen.note(&format!("warning: {problem}"));
+        context.screen.warn(&problem.to_string());
     }
     let mut view = OfflineView::of(directory, &about, context);
     let into = Into::of(arguments, &wanted)?;
@@ -118,7 +118,7 @@ pub(super) async fn export(
             Ok(chosen) => chosen,
             // Of all clusters one may have no point yet.
             Err(error) if error.code() == Code::PointNotFound && !arguments.is_of_one() => {
-                context.screen.note(&format!("warning: {}", error.message()));
+                context.screen.warn(error.message());
                 continue;
             }
             Err(error) => return Err(no_point(error.into(), &cluster, at.as_ref())),

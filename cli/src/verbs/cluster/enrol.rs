@@ -10,7 +10,7 @@ use proto::v1::enrolment_client::EnrolmentClient;
 use proto_types::{ClusterId, Code, KeyFingerprint, LogTime};
 use serde::Serialize;
 
-use super::{enrol_file, label, labels};
+use super::{enrol_file, label};
 use crate::context::Context;
 use crate::enrol_tokens::{self, Maker, TokenView, Wanted};
 use crate::error::{CliError, Result};
@@ -30,14 +30,9 @@ pub struct EnrollArgs {
     /// With --file: a directory for the tokens, NAME.token each; those in it that are still good stay
     #[arg(long, value_name = "DIR", requires = "file", conflicts_with = "name")]
     pub out: Option<PathBuf>,
-    /// A label, for policies; may stand several times
-    #[arg(
-        long = "label",
-        value_name = "KEY=VALUE",
-        value_parser = label,
-        conflicts_with = "again"
-    )]
-    pub labels: Vec<(String, String)>,
+    /// A label, for policies; separate several with commas, or repeat the flag
+    #[arg(long = "label", value_name = "KEY=VALUE", conflicts_with = "again")]
+    pub labels: Vec<String>,
     /// It is registered already: its id and its points stay, and every certificate that its agents
     /// have becomes void when the token is used
     #[arg(long)]
@@ -70,9 +65,9 @@ pub struct TokenArgs {
     /// How many agents may enrol with it
     #[arg(long, value_name = "N")]
     pub count: u32,
-    /// A label that their clusters get; may stand several times
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
-    pub labels: Vec<(String, String)>,
+    /// A label that their clusters get; separate several with commas, or repeat the flag
+    #[arg(long = "label", value_name = "KEY=VALUE")]
+    pub labels: Vec<String>,
     /// How long it can be used, as in 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = when::length_ms)]
     pub expires: u64,
@@ -102,11 +97,11 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
         let out = arguments.out.as_deref();
         return enrol_file::enroll(file, out, arguments.expires, recovery_key, context).await;
     }
-    label::warn(&arguments.labels, &context.screen);
+    let labels = label::from_flags(&arguments.labels, &context.screen)?;
     let maker = Maker::of(context, recovery_key).await?;
     let wanted = Wanted {
         cluster: arguments.name.unwrap_or_default(),
-        labels: labels(arguments.labels)?,
+        labels,
         again: arguments.again,
         count: 1,
         ttl_ms: arguments.expires,
@@ -132,14 +127,10 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
 
 pub(super) async fn token(verb: TokenVerb, context: &Context) -> Result<()> {
     let TokenVerb::Create(arguments) = verb;
-    label::warn(&arguments.labels, &context.screen);
+    let labels = label::from_flags(&arguments.labels, &context.screen)?;
     let maker = Maker::of(context, arguments.recovery_key.as_ref()).await?;
-    let wanted = Wanted {
-        labels: labels(arguments.labels)?,
-        count: arguments.count,
-        ttl_ms: arguments.expires,
-        ..Wanted::default()
-    };
+    let wanted =
+        Wanted { labels, count: arguments.count, ttl_ms: arguments.expires, ..Wanted::default() };
     let view = maker.make(&wanted, context).await?;
     context.screen.show(&view, |view: &TokenView| {
         format!(

@@ -21,7 +21,7 @@ use crate::views::policy::{ChangeView, VerdictsView, labels_text};
 pub struct LabelArgs {
     /// The cluster
     pub name: String,
-    /// KEY=VALUE sets a label, KEY- removes it; all others stay
+    /// KEY=VALUE sets a label, KEY- removes it; separate several with spaces or commas. Other labels stay
     #[arg(value_name = "KEY=VALUE|KEY-", required = true)]
     pub labels: Vec<String>,
 }
@@ -37,62 +37,63 @@ struct View {
     diff: Option<VerdictsView>,
 }
 
-/// What is to be set. A selector's spelling would make one label that no policy names.
-fn label(text: &str) -> Result<(String, String)> {
-    let (key, value) = super::label(text).map_err(|why| CliError::usage(why + ", or KEY-"))?;
-    match mistaken(&key, &value) {
-        Some(Mistake::Doubled) => Err(refused(text, &key, &value, "write KEY=VALUE with one `=`")),
-        Some(Mistake::Several) => {
-            Err(refused(text, &key, &value, "put spaces between labels, not commas"))
-        }
-        None => Ok((key, value)),
-    }
-}
-
-fn refused(text: &str, key: &str, value: &str, remedy: &str) -> CliError {
-    CliError::usage(format!("{text:?} would give {} the value {value:?}", plain(key)))
-        .with_remedy(remedy)
-}
-
-/// How a label is spelt as a selector.
-enum Mistake {
-    /// `a==b`.
-    Doubled,
-    /// `a=b,c=d`.
-    Several,
-}
-
-fn mistaken(key: &str, value: &str) -> Option<Mistake> {
-    let is_one = |part: &str| part.matches('=').count() == 1 || part.trim().ends_with('-');
-    if value.starts_with('=') {
-        return Some(Mistake::Doubled);
-    }
-    (value.contains(',') && format!("{key}={value}").split(',').all(is_one))
-        .then_some(Mistake::Several)
-}
-
-/// Tells of such labels of `--label`, which has always taken them.
-pub(super) fn warn(labels: &[(String, String)], screen: &Screen) {
-    for (key, value) in labels {
-        let how = match mistaken(key, value) {
-            Some(Mistake::Doubled) => "write KEY=VALUE with one `=`",
-            Some(Mistake::Several) => "give --label once for each",
-            None => continue,
+/// Splits an argument such as `a=1,b=2` at each comma that starts another label. Any other comma is part of a value:
+/// `site=Berlin, Mitte` and `owner=cn=ops,ou=it` are one label each.
+fn split(text: &str) -> Vec<String> {
+    let mut labels: Vec<String> = Vec::new();
+    for part in text.trim_end_matches([',', ' ']).split(',') {
+        let starts_label = part.contains('=') || removed_key(part).is_some();
+        let is_nested = |label: &str| {
+            let value = label.split_once('=').map_or("", |(_, value)| value);
+            value.trim_matches('=').contains('=')
         };
-        screen.note(&format!(
-            "warning: --label makes one label, {key} with the value {value:?}, and policies go by \
-             that; {how}, or mend it afterwards with `strongroom cluster label`"
+        match labels.last_mut() {
+            Some(last) if !starts_label || is_nested(last) => last.extend([",", part]),
+            _ => labels.push(part.to_owned()),
+        }
+    }
+    labels
+}
+
+/// The key of a `KEY-` argument.
+fn removed_key(text: &str) -> Option<&str> {
+    text.trim().strip_suffix('-').filter(|key| !key.is_empty() && !key.contains('='))
+}
+
+/// Parses one `KEY=VALUE`, and warns if the value is probably a mistyped selector.
+fn parse(text: &str, screen: &Screen) -> Result<(String, String)> {
+    let (key, value) = super::label(text).map_err(CliError::usage)?;
+    if key.contains(',') {
+        return Err(CliError::usage(format!("{text:?} is not a label: expected KEY=VALUE")));
+    }
+    if value.starts_with('=') || key.ends_with('!') || value.replace(", ", "").contains(',') {
+        screen.warn(&format!(
+            "{text:?} sets one label, {key:?}, to the value {value:?}, and policies match that exact text. \
+             If you meant something else, correct it with `strongroom cluster label`"
         ));
     }
+    Ok((key, value))
+}
+
+/// Parses all values of a `--label` flag.
+pub(super) fn from_flags(texts: &[String], screen: &Screen) -> Result<BTreeMap<String, String>> {
+    let parsed = texts.iter().flat_map(|text| split(text)).map(|text| parse(&text, screen));
+    super::labels(parsed.collect::<Result<_>>()?)
 }
 
 pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
     let (mut set, mut remove) = (Vec::new(), Vec::new());
-    for text in &arguments.labels {
-        match text.trim().strip_suffix('-').filter(|key| !key.is_empty() && !key.contains('=')) {
-            Some(key) => remove.push(key.to_owned()),
-            None => set.push(label(text)?),
+    for text in arguments.labels.iter().flat_map(|text| split(text)) {
+        if let Some(key) = removed_key(&text) {
+            remove.push(key.to_owned());
+            continue;
         }
+        let (key, value) = super::label(&text).map_err(|why| CliError::usage(why + ", or KEY-"))?;
+        if value.starts_with('=') {
+            let message = format!("{text:?} would give {} the value {value:?}", plain(&key));
+            return Err(CliError::usage(message).with_remedy("write KEY=VALUE with one `=`"));
+        }
+        set.push(parse(&text, &context.screen)?);
     }
     let set = super::labels(set)?.into_iter().collect();
     let (_, client) = operator::connect(context)?;
@@ -105,7 +106,7 @@ pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
         })
         .await?;
     for key in &answer.not_there {
-        context.screen.note(&format!("{} has no label {}", plain(&arguments.name), plain(key)));
+        context.screen.warn(&format!("{} has no label {}", plain(&arguments.name), plain(key)));
     }
     let change = ChangeView::from(answer.change.unwrap_or_default());
     let diff = match change.act {
@@ -123,15 +124,19 @@ pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::label;
+    use super::split;
 
     #[test]
-    fn labels_spelt_as_a_selector_are_refused_and_other_values_stay_text() {
-        for text in ["env=prod,tier=gold", "env=prod, tier=gold", "env=prod,tier-", "env==prod"] {
-            assert!(label(text).is_err(), "{text}");
-        }
-        for value in ["Berlin, Mitte", "cn=ops,ou=it", "YQ==", ""] {
-            assert_eq!(label(&format!("of={value}")).unwrap().1, value);
+    fn commas_separate_labels_but_not_values() {
+        for (text, expected) in [
+            ("a=1,b=2", &["a=1", "b=2"][..]),
+            ("a=1, b=2,", &["a=1", " b=2"]),
+            ("a=YQ==,b=x=y", &["a=YQ==", "b=x=y"]),
+            ("a-,b=,c-", &["a-", "b=", "c-"]),
+            ("site=Berlin, Mitte,b=2", &["site=Berlin, Mitte", "b=2"]),
+            ("owner=cn=ops,ou=it", &["owner=cn=ops,ou=it"]),
+        ] {
+            assert_eq!(split(text), expected, "{text}");
         }
     }
 }

@@ -91,7 +91,10 @@ pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Resul
         .with_remedy("start this coordinator as usual; `strongroom status` shows the fleet"));
     }
     for line in warning(&plan, &there, context) {
-        context.screen.note(&line);
+        match context.screen.is_json() {
+            true => context.screen.warn(line.trim()),
+            false => context.screen.note(&line),
+        }
     }
     let typed = match &arguments.yes_i_lost_the_others {
         Some(name) => name.clone(),

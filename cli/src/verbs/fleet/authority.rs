@@ -119,9 +119,9 @@ async fn status(context: &Context) -> Result<()> {
     };
     let ends = LogTime::from_millis(said.ends_ms);
     if ends.millis_since(context.log_now()) < NOTICE_MS {
-        context
-            .screen
-            .note("it ends within a year: `strongroom fleet authority rotate --keep-root`");
+        context.screen.warn(
+            "the CA expires within a year: run `strongroom fleet authority rotate --keep-root`",
+        );
     }
     context.screen.show(&view, |view| {
         let mut text = format!(

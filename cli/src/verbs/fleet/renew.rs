@@ -75,7 +75,7 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
         .with_remedy("give the recovery key, with --share or --recovery-key, which renews it"));
     }
     if authority.ends().millis_since(now) < NOTICE_MS {
-        context.screen.note("the authority ends within a year: give the recovery key to renew it");
+        context.screen.warn("the authority ends within a year: give the recovery key to renew it");
     }
     let party = Party::Coordinator(config.node_id);
     let life_ms = config.certificates.life_ms(&party);

@@ -218,7 +218,7 @@ async fn finish(
                 Ok(()) => view.renewed += 1,
                 Err(error) => {
                     view.left += 1;
-                    context.screen.note(&format!(
+                    context.screen.warn(&format!(
                         "point {}@{}: {}",
                         shown::plain(name),
                         key_bundle.sequence,

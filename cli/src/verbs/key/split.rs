@@ -38,7 +38,7 @@ pub(super) fn run(arguments: &SplitArgs, context: &Context) -> Result<()> {
         seed_file: None,
     };
     give_away(&secret, &init, context)?;
-    context.screen.note(&format!(
+    context.screen.warn(&format!(
         "{} still holds the whole key: remove it once every holder has attested",
         shown::path(&arguments.recovery_key)
     ));

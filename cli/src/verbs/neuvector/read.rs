@@ -113,7 +113,7 @@ pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
     };
     match &keys[..] {
         [one] if meant.iter().any(|key| one.key[endpoint::PREFIX.len()..] == *key) => {
-            context.screen.show(&one.value, lines)?;
+            context.screen.show_data(&one.value, lines)?;
         }
         _ => context.screen.show(&ValuesView { keys }, |view| {
             view.keys

@@ -34,8 +34,8 @@ pub(crate) fn warn(file: &PolicyFile, context: &Context) {
         return;
     }
     for policy in all.iter().filter(|policy| !counts_periods(&policy.keep)) {
-        context.screen.note(&format!(
-            "warning: by {} alone, the first point after a pause longer than `within` lets all before it go \
+        context.screen.warn(&format!(
+            "by {} alone, the first point after a pause longer than `within` lets all before it go \
              but for `last`: add a rule such as daily: 14",
             policy.name
         ));

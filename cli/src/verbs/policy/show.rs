@@ -6,7 +6,7 @@ use proto::v1::policies_client::PoliciesClient;
 use proto_types::LogTime;
 use serde::Serialize;
 
-use super::{Detail, judge};
+use super::{Detail, judge, selectors};
 use crate::context::Context;
 use crate::error::Result;
 use crate::views::policy::{ClusterVerdictView, SetView};
@@ -44,6 +44,10 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
             PoliciesClient::new(channel).get_policies(v1::GetPoliciesRequest { stale }).await
         })
         .await?;
+    let policies = found.in_force.iter().flat_map(|set| &set.policies);
+    for policy in policies.filter(|policy| policy.clusters == 0 && !policy.selector.is_empty()) {
+        context.screen.warn(&selectors::unused_policy(&policy.name));
+    }
     let cluster = match arguments.detail.cluster {
         Some(_) => judge(&client, None, &arguments.detail, stale).await?.clusters.pop(),
         None => None,

@@ -40,7 +40,7 @@ async fn find(
     for (point, why) in &history.unread {
         way.context
             .screen
-            .note(&format!("what point {point} has that is newer is not known: {why}"));
+            .warn(&format!("what point {point} has that is newer is not known: {why}"));
     }
     let Some(sequence) = last_before_loss(&history.seen) else { return Ok(None) };
     let (cluster, selector) = (&opened.info().cluster_name, PointSelector::Sequence(sequence));

@@ -28,7 +28,7 @@ const LINKS_TOLD_MAX: usize = 5;
 pub(super) fn unmet(opened: &OpenedPoint, choice: &Choice, screen: &Screen) -> Vec<String> {
     let unmet = choice.unmet(opened.manifest());
     for option in &unmet {
-        screen.note(&format!("nothing in the point matches {}", plain(option)));
+        screen.warn(&format!("nothing in the point matches {}", plain(option)));
     }
     unmet
 }
@@ -38,10 +38,10 @@ pub(super) fn dangling(plan: &Plan<'_>, screen: &Screen) -> Vec<Dangling> {
     let left: Vec<Dangling> = plan.parts().flat_map(|part| part.dangling()).collect();
     for Dangling { link, needs } in left.iter().take(LINKS_TOLD_MAX) {
         let needs = needs.join(", ");
-        screen.note(&format!("the link {link} leads to what was not chosen: {needs}"));
+        screen.warn(&format!("the link {link} leads to what was not chosen: {needs}"));
     }
     if left.len() > LINKS_TOLD_MAX {
-        screen.note(&format!("so do {} more links", left.len() - LINKS_TOLD_MAX));
+        screen.warn(&format!("so do {} more links", left.len() - LINKS_TOLD_MAX));
     }
     left
 }

@@ -26,7 +26,7 @@ pub(super) async fn keeping(
             let request = BackupNowRequest::default();
             if let Err(error) = now::take(socket, request, way.context).await {
                 let words = format!("the agent made no safety point ({error}): a file is made");
-                way.context.screen.note(&words);
+                way.context.screen.warn(&words);
                 return None;
             }
         }

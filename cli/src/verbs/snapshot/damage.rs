@@ -134,7 +134,7 @@ pub(in crate::verbs) async fn open(
         opened.await.map_err(|error| CliError::new(Code::Internal, error.to_string()))??;
     if let Some(damage) = DamageView::new(&opened, |_| true) {
         let whole = damage.describe(opened.counts.points);
-        context.screen.note(&format!("warning: {shown} is damaged: {whole}"));
+        context.screen.warn(&format!("{shown} is damaged: {whole}"));
     }
     Ok(opened)
 }

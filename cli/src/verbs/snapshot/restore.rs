@@ -307,7 +307,7 @@ impl Restoring<'_> {
                 ));
             }
             retries += 1;
-            self.context.screen.note(&format!(
+            self.context.screen.warn(&format!(
                 "the restore was interrupted ({}: {}); it goes on through another coordinator",
                 error.code(),
                 error.message()
@@ -422,7 +422,7 @@ impl Restoring<'_> {
         match sent {
             // One copy among others: the next directory may have a better one.
             Err(error) if [Code::DigestMismatch, Code::Damaged].contains(&error.code()) => {
-                self.context.screen.note(&format!("{shown} is damaged and is left out: {error}"));
+                self.context.screen.warn(&format!("{shown} is damaged and is left out: {error}"));
                 self.bad.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
                 Ok(())
             }

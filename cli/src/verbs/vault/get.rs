@@ -53,21 +53,24 @@ pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
     };
     let (version, data) = wanted(&path, secret, arguments.version)?;
     if version.state == State::Deleted {
-        screen.note(&format!(
+        screen.warn(&format!(
             "version {} was deleted by then; Vault still had its value",
             version.number
         ));
     }
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(data.get()).unwrap_or_default();
     let Some(name) = &arguments.field else {
-        return screen.show(&data, |_| describe(&path, secret, version, &fields, context));
+        return screen.show_data(&data, |_| describe(&path, secret, version, &fields, context));
     };
     let Some(value) = fields.get(name) else {
         let has = fields.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         let error = CliError::new(Code::NothingMatches, format!("{path} has no field {name}"));
         return Err(error.with_remedy(format!("it has {}", plain(&has))));
     };
-    if screen.is_json() { screen.json(value) } else { screen.value(text(value).as_bytes()) }
+    match screen.is_json() {
+        true => screen.show_data(value, |_| String::new()),
+        false => screen.value(text(value).as_bytes()),
+    }
 }
 
 fn wanted<'s>(

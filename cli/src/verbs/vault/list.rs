@@ -127,7 +127,7 @@ pub(super) fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
         return Err(missing(catalog, &path));
     }
     if catalog.unopened > 0 {
-        context.screen.note("namespaces with seals of their own are not listed");
+        context.screen.warn("namespaces with seals of their own are not listed");
     }
     context.screen.show(&view, |view| {
         let is_one_of_kv = matches!(view.mounts[..], [mount] if mount.kv_version.is_some());
