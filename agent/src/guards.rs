@@ -259,6 +259,7 @@ mod tests {
             totals: bundle::Totals::of(&[]),
             items: Vec::new(),
             proofs: Vec::new(),
+            metadata: Default::default(),
         });
         for (millis, is_partial) in [(1, false), (2, true)] {
             let (committed, manifest) = (LogTime::from_millis(millis), manifest.clone());

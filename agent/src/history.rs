@@ -16,7 +16,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bundle::{Item, Proof};
+use bundle::{Item, Proof, SourceMetadata};
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, LogTime, Sequence};
 
@@ -56,6 +56,8 @@ pub struct Seen {
     pub proofs: Vec<Proof>,
     /// The manifest that its own names as the one before, where that was read.
     pub predecessor: Option<BundleId>,
+    /// The metadata of its sources.
+    pub metadata: Arc<SourceMetadata>,
 }
 
 impl Seen {
@@ -68,6 +70,7 @@ impl Seen {
             items: Items::full(items.cloned().collect()),
             proofs: point.manifest().proofs.clone(),
             predecessor: None,
+            metadata: Arc::new(point.manifest().metadata.clone()),
         }
     }
 }
@@ -194,6 +197,7 @@ fn list(info: &PointInfo, parts: &HashMap<BundleId, Result<Part, String>>) -> Re
     };
     let own = part(&info.manifest)?;
     own.claims.check(info, &own.signer).map_err(|error| error.to_string())?;
+    let mut metadata = own.metadata.clone();
     let items = match &info.base {
         None => own.items.clone(),
         Some(base) => {
@@ -201,11 +205,15 @@ fn list(info: &PointInfo, parts: &HashMap<BundleId, Result<Part, String>>) -> Re
             if !base.claims.base.is_zero() {
                 return Err("its base is no full manifest".to_owned());
             }
+            metadata = base.metadata.clone();
+            if !own.metadata.is_empty() {
+                Arc::make_mut(&mut metadata).extend((*own.metadata).clone());
+            }
             own.items.over(&base.items)
         }
     };
     let (proofs, predecessor) = (own.proofs.clone(), Some(own.predecessor));
-    Ok(Seen { info: info.clone(), items, proofs, predecessor })
+    Ok(Seen { info: info.clone(), items, proofs, predecessor, metadata })
 }
 
 #[cfg(test)]

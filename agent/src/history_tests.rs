@@ -56,6 +56,7 @@ fn seen(number: u8, menu: Option<u8>) -> Seen {
         info: info(number.into(), 1, number, None),
         items: Items::full(items.into_iter().collect()),
         proofs: vec![Proof { source: "files".to_owned(), state: ProofState::Proved }],
+        metadata: Default::default(),
         predecessor: Some(BundleId::from_bytes([number - 1; 32])),
     }
 }

@@ -23,6 +23,10 @@ pub struct Patterns {
     shown: Vec<(usize, Place)>,
     /// Directories by patterns that mean no files; `None` where no pattern does.
     directories: Option<Box<GlobSet>>,
+    /// The pattern of each glob in `directories`.
+    directory_patterns: Vec<usize>,
+    /// Additional globs, each with the pattern that it counts as.
+    aliases: Vec<(usize, String)>,
 }
 
 /// How a pattern is read.
@@ -87,6 +91,33 @@ fn is_special(text: &str) -> bool {
     text.contains(['*', '?', '[', ']', '{', '}', '\\'])
 }
 
+/// Turns the escapes with which control characters are printed (`\n`, `\u{1b}`) back into those characters.
+fn unescape_controls(glob: &str) -> String {
+    let (mut result, mut rest) = (String::new(), glob);
+    while let Some((before, after)) = rest.split_once('\\') {
+        result.push_str(before);
+        let unicode = || {
+            let (hex, tail) = after.strip_prefix("u{")?.split_once('}')?;
+            let c = char::from_u32(u32::from_str_radix(hex, 16).ok()?)?;
+            (c.is_control() || !c.is_ascii()).then_some((c, tail))
+        };
+        let mut chars = after.chars();
+        let first = chars.next();
+        let decoded = match first {
+            Some('n') => Some(('\n', chars.as_str())),
+            Some('r') => Some(('\r', chars.as_str())),
+            Some('t') => Some(('\t', chars.as_str())),
+            _ => unicode(),
+        };
+        match decoded {
+            Some((c, _)) => result.push(c),
+            None => result.extend(std::iter::once('\\').chain(first)),
+        }
+        rest = decoded.map_or(chars.as_str(), |(_, tail)| tail);
+    }
+    result + rest
+}
+
 /// Whether nobody would take it for a name.
 fn has_wildcard(text: &str) -> bool {
     text.contains(['*', '?'])
@@ -100,6 +131,8 @@ impl Default for Patterns {
             readings: Vec::new(),
             shown: Vec::new(),
             directories: None,
+            directory_patterns: Vec::new(),
+            aliases: Vec::new(),
         }
     }
 }
@@ -112,7 +145,7 @@ impl Patterns {
     /// When one is no pattern, and has wildcards, so that it is no name either.
     pub fn new<S: AsRef<str>>(globs: &[S]) -> Result<Self, PatternError> {
         let globs = globs.iter().map(|glob| glob.as_ref().to_owned()).collect();
-        Self::read(globs, false, |_, _| true)
+        Self::read(globs, Vec::new(), false, |_, _| true)
     }
 
     /// Reads patterns of files and directories to leave out. One with a wildcard and `/` at its end means
@@ -123,18 +156,21 @@ impl Patterns {
     /// As [`Self::new`].
     pub fn to_leave_out<S: AsRef<str>>(globs: &[S]) -> Result<Self, PatternError> {
         let globs = globs.iter().map(|glob| glob.as_ref().to_owned()).collect();
-        Self::read(globs, true, |_, _| true)
+        Self::read(globs, Vec::new(), true, |_, _| true)
     }
 
     /// Reads patterns in the ways that `counts` admits.
     fn read(
         globs: Vec<String>,
+        aliases: Vec<(usize, String)>,
         tells_directories: bool,
         counts: impl Fn(usize, Reading) -> bool,
     ) -> Result<Self, PatternError> {
         let (mut set, mut directories) = (GlobSetBuilder::new(), GlobSetBuilder::new());
         let (mut readings, mut shown) = (Vec::new(), Vec::new());
-        for (number, glob) in globs.iter().enumerate() {
+        let mut directory_patterns = Vec::new();
+        let alias_globs = aliases.iter().map(|(number, glob)| (*number, glob));
+        for (number, glob) in globs.iter().enumerate().chain(alias_globs) {
             let error = |problem: String| PatternError { glob: glob.clone(), problem };
             let place = Place::of(glob).ok_or_else(|| error("it is empty".to_owned()))?;
             for reading in [Reading::Name, Reading::Glob] {
@@ -152,7 +188,7 @@ impl Patterns {
                     Reading::Glob if is_directory && place.text.ends_with("**") => {
                         format!("{}*", place.text.trim_end_matches('*'))
                     }
-                    Reading::Glob => place.text.clone(),
+                    Reading::Glob => unescape_controls(&place.text),
                 };
                 let rooted = if place.floats { format!("**/{text}") } else { text };
                 for pattern in [rooted.clone(), format!("{rooted}/**")] {
@@ -163,6 +199,7 @@ impl Patterns {
                     match built {
                         Ok(built) if is_directory && pattern == rooted => {
                             directories.add(built);
+                            directory_patterns.push(number);
                         }
                         Ok(built) => {
                             set.add(built);
@@ -187,7 +224,29 @@ impl Patterns {
         let set = set.build().map_err(error)?;
         let directories =
             tells_directories.then(|| directories.build().map(Box::new).map_err(error));
-        Ok(Self { globs, set, readings, shown, directories: directories.transpose()? })
+        let directories = directories.transpose()?;
+        Ok(Self { globs, set, readings, shown, directories, directory_patterns, aliases })
+    }
+
+    /// The same patterns, each of which also matches the globs that `expand` returns for it.
+    pub(crate) fn with_aliases(&self, mut expand: impl FnMut(usize, &str) -> Vec<String>) -> Self {
+        let mut aliases = Vec::new();
+        for (number, glob) in self.globs.iter().enumerate() {
+            aliases.extend(expand(number, glob).into_iter().map(|alias| (number, alias)));
+        }
+        Self::read(self.globs.clone(), aliases, self.directories.is_some(), |_, _| true)
+            .unwrap_or_else(|_| self.clone())
+    }
+
+    /// The patterns as they were written, followed by their aliases.
+    pub(crate) fn expanded(&self) -> impl Iterator<Item = &String> {
+        self.globs.iter().chain(self.aliases.iter().map(|(_, glob)| glob))
+    }
+
+    /// The positions of the directory-only patterns that match this directory.
+    pub(crate) fn find_directory(&self, path: &[u8]) -> impl Iterator<Item = usize> {
+        let hits = self.directories.as_ref().map(|set| set.matches(OsStr::from_bytes(path)));
+        hits.into_iter().flatten().map(|hit| self.directory_patterns[hit])
     }
 
     /// Whether any pattern matches this directory, relative to the root.
@@ -268,12 +327,13 @@ impl Patterns {
     }
 
     fn read_again(&self, counts: impl Fn(usize, Reading) -> bool) -> Self {
-        Self::read(self.globs.clone(), self.directories.is_some(), counts).unwrap_or_default()
+        Self::read(self.globs.clone(), self.aliases.clone(), self.directories.is_some(), counts)
+            .unwrap_or_default()
     }
 
     /// The same patterns for what is in no directory: none of them means directories only.
     pub(crate) fn of_anything(&self) -> Self {
-        Self::read(self.globs.clone(), false, |_, _| true).unwrap_or_default()
+        Self::read(self.globs.clone(), self.aliases.clone(), false, |_, _| true).unwrap_or_default()
     }
 
     /// The same patterns for what is to be left out, where these paths are. Whoever copied the name of one file

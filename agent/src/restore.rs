@@ -52,14 +52,17 @@ impl<'p> Plan<'p> {
         let shares = share::shares(manifest, request.choice.sources.as_ref(), targets);
         let sources = shares.iter().flatten().cloned().collect();
         let mut parts = Vec::with_capacity(targets.len());
-        let mut empty = None;
+        let (mut empty, is_whole) = (None, request.choice.is_whole());
         for (target, share) in targets.iter().zip(shares) {
             let is_all = manifest.proofs.iter().all(|proof| share.contains(&proof.source));
             let mut request = request.clone();
             request.choice.sources = (!is_all).then_some(share);
             match target.plan(point, request).await {
-                Ok(part) => parts.push(part),
-                Err(RestoreError::NothingMatches) => empty = empty.or(Some(target.kind())),
+                // Parents and dependencies alone are not what a filter asked for.
+                Ok(part) if is_whole || part.planned().any(|planned| !planned.is_companion) => {
+                    parts.push(part);
+                }
+                Ok(_) | Err(RestoreError::NothingMatches) => empty = empty.or(Some(target.kind())),
                 Err(error) => return Err(error),
             }
         }

@@ -132,6 +132,8 @@ pub struct Listing {
     pub troubles: Troubles,
     /// Of what nobody knows whether it is there: what the last point holds of it stays.
     pub unknown: Unknown,
+    /// Stored in the manifest: see [`bundle::SourceMetadata`]. Empty for most sources.
+    pub metadata: Vec<u8>,
 }
 
 /// Paths at and below which nobody knows what there is. What cannot be asked for was not deleted.

@@ -114,6 +114,7 @@ fn manifest() -> Vec<u8> {
         totals: Totals::of(&items),
         items,
         proofs: vec![Proof { source: "directory".to_owned(), state: ProofState::Proved }],
+        metadata: Default::default(),
     };
     let mut bytes = Vec::new();
     let written: Result<(), ()> =

@@ -60,7 +60,7 @@ pub use keyring::{DEK_LIFETIME_MILLIS, Keyring};
 pub use keys::{ContentKey, Kek, RecoverySecret, SigningKey};
 pub use manifest::{
     FileTime, Form, Item, ItemKey, ItemKind, Location, MAX_SOURCE_BYTES, Manifest, ManifestError,
-    Piece, Proof, ProofState, Totals, Xattr,
+    Piece, Proof, ProofState, SourceMetadata, Totals, Xattr,
 };
 pub use manifest_file::{OpenedManifest, open_manifest, seal_list, seal_manifest};
 pub use manifest_merge::{Change, Diff, delta, diff, merge};

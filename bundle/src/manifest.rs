@@ -2,7 +2,7 @@
 //! types and their validity; the bytes are in `manifest_wire`, the file in `manifest_file`.
 //! All of it is plaintext: it exists in memory of whoever holds the keys, and sealed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto_types::{BundleId, Code, DekId, LEAD_BYTES, Sequence};
 
@@ -88,7 +88,14 @@ pub struct Manifest {
     pub totals: Totals,
     /// What was proved, one per source, sorted by source.
     pub proofs: Vec<Proof>,
+    /// Full: the metadata of every source that has any. Delta: only the entries that differ from the base, where
+    /// an empty value removes the entry.
+    pub metadata: SourceMetadata,
 }
+
+/// Data that describes a source and is not restorable, such as Kubernetes API discovery, by source name. Each kind
+/// of source defines its own encoding. Older releases ignore it.
+pub type SourceMetadata = BTreeMap<String, Vec<u8>>;
 
 /// Whether a manifest is the whole list.
 #[derive(Debug, Clone, PartialEq, Eq)]

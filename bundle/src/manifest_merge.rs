@@ -48,6 +48,9 @@ pub fn merge(
     if Totals::of(&items) != delta.totals {
         return Err(ManifestError::Totals);
     }
+    let mut metadata = base.metadata;
+    metadata.extend(delta.metadata);
+    metadata.retain(|_, value| !value.is_empty());
     Ok(Manifest {
         sequence: delta.sequence,
         key_bundle: delta.key_bundle,
@@ -55,6 +58,7 @@ pub fn merge(
         items,
         totals: delta.totals,
         proofs: delta.proofs,
+        metadata,
     })
 }
 
@@ -78,6 +82,10 @@ pub fn delta(
             _ => {}
         }
     }
+    let mut metadata = point.metadata.clone();
+    metadata.retain(|source, value| base.metadata.get(source) != Some(value));
+    let dropped = base.metadata.keys().filter(|source| !point.metadata.contains_key(*source));
+    metadata.extend(dropped.map(|source| (source.clone(), Vec::new())));
     Ok(Manifest {
         sequence: point.sequence,
         key_bundle: point.key_bundle,
@@ -85,6 +93,7 @@ pub fn delta(
         items,
         totals: point.totals,
         proofs: point.proofs.clone(),
+        metadata,
     })
 }
 

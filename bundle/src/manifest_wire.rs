@@ -2,7 +2,7 @@
 //! then the items, then the keys removed. Separate from the domain types, so that bytes become
 //! items only here, checked. Bundle ids, DEK ids and sources stand once, in tables of the head.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 
 use prost::Message;
@@ -44,6 +44,8 @@ struct HeadWire {
     item_count: u64,
     #[prost(uint64, tag = "12")]
     removed_count: u64,
+    #[prost(btree_map = "string, bytes", tag = "13")]
+    metadata: BTreeMap<String, Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -166,6 +168,7 @@ impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
             total_bytes: manifest.totals.bytes,
             item_count,
             removed_count: manifest.form.removed().len() as u64,
+            metadata: manifest.metadata.clone(),
         };
         Self { manifest, items, head, bundles, deks, sources }
     }
@@ -362,6 +365,7 @@ impl Head {
             items: Vec::new(),
             totals,
             proofs,
+            metadata: wire.metadata,
         };
         Ok(Self {
             manifest,

@@ -308,15 +308,24 @@ fn lines(table: &Table) -> String {
         .collect()
 }
 
-/// A word as a shell takes it.
+/// Quotes a word so that bash, zsh and fish all read it unchanged.
 #[must_use]
 pub fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@=,+".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
+    // zsh expands a leading `=`.
+    if !word.is_empty() && !word.starts_with('=') && word.chars().all(plain) {
+        return word.to_owned();
     }
+    let (mut text, mut chars) = (String::from("'"), word.chars().peekable());
+    while let Some(c) = chars.next() {
+        match (c, chars.peek()) {
+            ('\'', _) => text.push_str(r"'\''"),
+            // Inside single quotes, fish reads `\\` and `\'` as escapes.
+            ('\\', None | Some('\\' | '\'')) => text.push_str(r"'\\'"),
+            _ => text.push(c),
+        }
+    }
+    text + "'"
 }
 
 #[cfg(test)]

@@ -164,6 +164,7 @@ impl PointFiles {
             totals: Totals::of(&items),
             items,
             proofs: vec![Proof { source: "directory".to_owned(), state: ProofState::Proved }],
+            metadata: Default::default(),
         };
         let manifest = Sealed::of(
             bundle::seal_manifest(

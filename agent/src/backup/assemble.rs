@@ -83,6 +83,8 @@ pub(crate) struct Survey {
     pub(crate) is_failed: bool,
     /// Whether nobody asked it, and this is what the last point holds of it.
     pub(crate) is_as_last: bool,
+    /// See [`crate::sources::Listing::metadata`].
+    pub(crate) metadata: Vec<u8>,
     /// Where the last point's items go on.
     at: usize,
 }
@@ -95,7 +97,8 @@ impl Survey {
         let items = items_of(previous.filter(|previous| !previous.is_absent));
         let of_source = (0_u32..).zip(items).filter(|(_, item)| item.key.source == source);
         let fates = of_source.map(|(item, _)| Fate::Carried { item }).collect();
-        Self { fates, is_failed: true, is_as_last: true, ..Self::begin(source, None) }
+        let metadata = metadata_of(previous, source).to_vec();
+        Self { fates, metadata, is_failed: true, is_as_last: true, ..Self::begin(source, None) }
     }
 
     /// Of a source that is not to be asked now. `None` where the last point has nothing new of it.
@@ -115,6 +118,7 @@ impl Survey {
             entries: Vec::new(),
             is_failed: false,
             is_as_last: false,
+            metadata: Vec::new(),
             at,
         }
     }
@@ -230,6 +234,11 @@ fn read(entries: &mut Vec<Entry>, entry: Entry, last: Last) -> Fate {
 
 pub(crate) fn items_of(previous: Option<&Previous>) -> &[Item] {
     previous.map(|previous| previous.current.items.as_slice()).unwrap_or_default()
+}
+
+/// A source's metadata in the previous backup; empty if it has none.
+pub(crate) fn metadata_of<'p>(previous: Option<&'p Previous>, source: &str) -> &'p [u8] {
+    previous.and_then(|previous| previous.current.metadata.get(source)).map_or(&[], Vec::as_slice)
 }
 
 /// Bundles that are needed for items which nobody can read again, and so cannot be moved out of them. A point

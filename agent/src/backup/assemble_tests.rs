@@ -56,6 +56,7 @@ fn previous(base: Vec<Item>, current: Vec<Item>) -> Previous {
             totals: Totals::of(&items),
             items,
             proofs: vec![],
+            metadata: Default::default(),
         })
     };
     let (base, hints) = (manifest(base), vec![Some(HINT); current.len()]);

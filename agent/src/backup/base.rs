@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bundle::{Form, Item, ItemKey, Manifest, ManifestError, Piece};
+use bundle::{Form, Item, ItemKey, Manifest, ManifestError, Piece, SourceMetadata};
 use proto_types::{BundleId, DekId, Sequence};
 
 use super::changes::Changes;
@@ -21,6 +21,8 @@ pub(crate) struct Base {
     pub(crate) bundles: BTreeSet<BundleId>,
     /// What it has where the newer point has another item, or none; `None`: nothing.
     pub(crate) drift: BTreeMap<ItemKey, Option<Item>>,
+    /// Its source metadata, which a delta repeats only where it changed.
+    pub(crate) metadata: SourceMetadata,
 }
 
 impl Base {
@@ -32,7 +34,8 @@ impl Base {
         items: impl Iterator<Item = &'a Item>,
     ) -> Self {
         let (deks, drift) = (BTreeSet::from_iter(dek), BTreeMap::new());
-        let mut base = Self { id, sequence, items: 0, deks, bundles: BTreeSet::new(), drift };
+        let (bundles, metadata) = (BTreeSet::new(), SourceMetadata::new());
+        let mut base = Self { id, sequence, items: 0, deks, bundles, drift, metadata };
         for item in items {
             base.items += 1;
             for (bundle, blob) in item.content.iter().filter_map(Piece::config_blob) {
@@ -97,6 +100,7 @@ impl Base {
         let new = self.drift.keys().filter_map(|key| changes.find(last, key)).cloned().collect();
         // Both have all others, which are in no delta.
         let with = |items| Manifest { items, ..point.clone() };
-        bundle::delta(self.id, &with(own), &with(new))
+        let base = Manifest { metadata: self.metadata.clone(), ..with(own) };
+        bundle::delta(self.id, &base, &with(new))
     }
 }

@@ -53,6 +53,7 @@ fn manifest(items: Vec<Item>) -> Manifest {
         totals: Totals::of(&items),
         items,
         proofs: vec![],
+        metadata: Default::default(),
     }
 }
 

@@ -42,6 +42,7 @@ fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
         totals: Totals::of(&items),
         items,
         proofs: vec![Proof { source: source.to_owned(), state: ProofState::Proved }],
+        metadata: Default::default(),
     }
 }
 

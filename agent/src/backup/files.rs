@@ -8,7 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bundle::{
-    Form, Identity, KeyNeeds, Keyring, Manifest, Proof, ProofState, RecoveryPublic, Secrets, Totals,
+    Form, Identity, KeyNeeds, Keyring, Manifest, Proof, ProofState, RecoveryPublic, Secrets,
+    SourceMetadata, Totals,
 };
 use proto::env::Env;
 use proto::v1;
@@ -40,6 +41,12 @@ pub(super) fn proofs(surveys: &[Survey], troubles: &Troubles) -> Vec<Proof> {
             },
         })
         .collect()
+}
+
+/// The metadata of the sources that have any. It is stored with a new manifest, but never causes one.
+pub(super) fn metadata(surveys: &[Survey]) -> SourceMetadata {
+    let described = surveys.iter().filter(|survey| !survey.metadata.is_empty());
+    described.map(|survey| (survey.source.clone(), survey.metadata.clone())).collect()
 }
 
 /// Proofs as the fleet is told.
@@ -102,6 +109,7 @@ impl Files<'_> {
         secrets: Secrets,
         changes: Changes,
         proofs: Vec<Proof>,
+        metadata: SourceMetadata,
         previous: Option<&Previous>,
         full: bool,
         keys_changed: bool,
@@ -115,6 +123,7 @@ impl Files<'_> {
             totals: Totals::of(changes.list(last)),
             items: Vec::new(),
             proofs,
+            metadata,
         };
         let mut needs = KeyNeeds::of(changes.list(last));
         // The manifest's own file, and its base's.
@@ -157,7 +166,8 @@ impl Files<'_> {
         };
         let base = base.unwrap_or_else(|| {
             let dek = Some(self.keyring.current_dek());
-            Base::of(sealed.id(), point.sequence, dek, changes.list(last))
+            let base = Base::of(sealed.id(), point.sequence, dek, changes.list(last));
+            Base { metadata: point.metadata.clone(), ..base }
         });
         let needs = needs_of(&head, &base, &named);
         uploads.push(sealed);

@@ -91,7 +91,7 @@ pub(crate) fn incomplete(troubles: &Troubles) -> String {
 
 /// Those that show only while something is read: the next backup does not read it.
 pub(crate) fn seen_once(mut troubles: Troubles) -> Troubles {
-    troubles.retain(|(_, trouble), _| *trouble == Trouble::FIXED_KEY);
+    troubles.retain(|(_, trouble), _| trouble.details().finding.end == FindingEnd::ByPerson);
     troubles
 }
 

@@ -126,6 +126,7 @@ mod tests {
             totals: Totals::of(&items),
             items,
             proofs: vec![],
+            metadata: Default::default(),
         });
         let all = KnownBlobs::of(last.clone(), &BTreeSet::new());
         let found = [1, 2, 3, 4, 5].map(|number| all.get(id(number)));

@@ -187,7 +187,8 @@ impl Previous {
 
 fn of_file(id: BundleId, opened: &OpenedManifest) -> Base {
     let dek = opened.file.header.header().dek_ids.first().copied();
-    Base::of(id, opened.manifest.sequence, dek, opened.manifest.items.iter())
+    let base = Base::of(id, opened.manifest.sequence, dek, opened.manifest.items.iter());
+    Base { metadata: opened.manifest.metadata.clone(), ..base }
 }
 
 /// Every bundle that a point needs: its three own files, its base, and the config bundles of

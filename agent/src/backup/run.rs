@@ -191,6 +191,7 @@ impl Run<'_> {
                     state_dir: &state_dir,
                     sources: &configs,
                     items: previous.map_or(&[][..], |previous| &previous.current.items),
+                    metadata: assemble::metadata_of(previous, &config.name),
                     follower: followers.as_ref().and_then(|all| all.get(&config.name).cloned()),
                     is_partial,
                     progress: &progress,
@@ -202,6 +203,7 @@ impl Run<'_> {
             let mut survey = Survey::begin(&config.name, previous);
             let listing = source.list(&mut |entry| survey.add(entry, previous))?;
             survey.carry_over(&listing.unknown, |path| source.chooses(path), previous);
+            survey.metadata = listing.metadata;
             Ok((source, survey, listing.troubles))
         };
         let all = config.sources.clone();
@@ -305,10 +307,12 @@ impl Run<'_> {
         // What was read of a source that was lost later is in no item.
         let config = output.bundle.take().filter(|(sealed, _)| changes.needs(sealed.id));
         let config = config.map(|(sealed, path)| UploadFile { path, sealed });
+        let metadata = files::metadata(&surveys);
         // An upload may take long, and with very many items these are large.
         drop((output, surveys));
         let (known, full) = (previous.as_ref(), full.is_some());
-        let making = files.make(config.clone(), secrets, changes, proofs, known, full, rotated);
+        let making =
+            files.make(config.clone(), secrets, changes, proofs, metadata, known, full, rotated);
         let (made, point) = self.upload_and_commit(config, Box::pin(making), known).await?;
         let outcome = self.acknowledge(made, keyring, previous, point, troubles);
         Ok(Outcome { has_missed, read_failures, ..outcome })

@@ -22,7 +22,8 @@ proto_types::finding_kinds! {
     /// Something in a source could not be read. Points have it as the one before did, if that had it, and
     /// are not proved complete.
     UNREADABLE = "source-unreadable", Critical, ByItself,
-        "let the agent's user read it; skipped.txt in the agent's state_dir names it";
+        "skipped.txt in the agent's state_dir lists each item, and the cause for a Kubernetes kind; for a file, give the \
+         agent's user read permission";
     /// A source gave less than it should, or its program failed. Points have what the one before had, if that
     /// had it, and are not proved complete.
     INCOMPLETE = "source-incomplete", Critical, ByItself,
@@ -89,7 +90,7 @@ proto_types::finding_kinds! {
     /// for is not backed up, or not as a key.
     PATTERN_UNMATCHED = "source-pattern-unmatched", Warning, ByItself,
         "correct it in agent.toml, or remove it; the agent's log and skipped.txt in its state_dir name it";
-    /// A pattern of `keys` with `*` or `?`, or a name in `exclude`, matches nothing. It may be a precaution.
+    /// A pattern in `exclude` or `status`, or a wildcard pattern in `keys`, matches nothing. It may be a precaution.
     PATTERN_UNUSED = "source-pattern-unused", Info, ByItself,
         "correct it in agent.toml, or remove it; the agent's log and skipped.txt in its state_dir name it";
 }

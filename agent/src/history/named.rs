@@ -1,8 +1,11 @@
 //! What people call an item of a point: a file by its path, all else as its kind of source says. Pure.
 
+use std::sync::Arc;
+
 use bundle::Item;
 use icu_normalizer::ComposingNormalizerBorrowed;
 
+use crate::kubernetes::KindCatalog;
 use crate::patterns::Patterns;
 use crate::sources::directory::restore::led_to;
 use crate::sources::{Kind, Name};
@@ -18,6 +21,7 @@ pub struct Named {
     pattern: Patterns,
     source: Option<String>,
     namespaces: Vec<String>,
+    kinds: Arc<KindCatalog>,
 }
 
 impl Named {
@@ -30,7 +34,14 @@ impl Named {
             pattern: Patterns::new(&[text]).unwrap_or_default(),
             source: source.map(str::to_owned),
             namespaces: namespaces.to_vec(),
+            kinds: Arc::default(),
         }
+    }
+
+    /// The same name, which may use the plurals, short names and categories of these Kubernetes kinds.
+    #[must_use]
+    pub fn with_kinds(self, kinds: Arc<KindCatalog>) -> Self {
+        Self { kinds, ..self }
     }
 
     /// Whether an item is called so.
@@ -41,8 +52,8 @@ impl Named {
             return false;
         }
         if let Some(items) = Kind::items_like(item) {
-            let Self { text, pattern, namespaces, .. } = self;
-            return (items.is_called)(path, Name { text, pattern, namespaces });
+            let Self { text, pattern, namespaces, kinds, .. } = self;
+            return (items.is_called)(path, Name { text, pattern, namespaces, kinds });
         }
         let is_path = |path: &[u8]| path == self.text.as_bytes() || self.pattern.matches(path);
         // Restored into a directory, each of several sources is beneath its name.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bundle::{
     BlobId, BlobOpener, BlobRef, Expect, Form, Item, Keyring, OpenError, Piece, Proof, Secrets,
+    SourceMetadata,
 };
 use futures::{StreamExt, stream};
 use proto_types::{BundleId, Code, HeaderError, SigningPublicKey};
@@ -29,6 +30,7 @@ pub(super) struct Part {
     pub(super) predecessor: BundleId,
     pub(super) proofs: Vec<Proof>,
     pub(super) items: Items,
+    pub(super) metadata: Arc<SourceMetadata>,
 }
 
 /// What a key bundle holds.
@@ -144,7 +146,7 @@ impl<'a> Reader<'a> {
     ///
     /// # Errors
     /// When the fleet does not answer.
-    pub(super) async fn contents(
+    pub(crate) async fn contents(
         &self,
         items: &[(&PointInfo, &Item)],
     ) -> Result<Vec<Result<Content, String>>, PointError> {
@@ -264,5 +266,6 @@ fn part(
         Form::Full => Items::full(items),
         Form::Delta { removed, .. } => Items::delta(items, removed),
     };
-    Ok(Part { claims, signer: keys.signer, predecessor, proofs: opened.manifest.proofs, items })
+    let (proofs, metadata) = (opened.manifest.proofs, Arc::new(opened.manifest.metadata));
+    Ok(Part { claims, signer: keys.signer, predecessor, proofs, items, metadata })
 }

@@ -76,7 +76,7 @@ impl Timeline {
     }
 
     /// Adds a point that is older than all so far.
-    pub fn add_older(&mut self, Seen { info, items, proofs, predecessor }: Seen) {
+    pub fn add_older(&mut self, Seen { info, items, proofs, predecessor, .. }: Seen) {
         if let Some(newer) = self.points.last() {
             let has_same_keys = have_same_keys(&info, &newer.info);
             let candidates = items.candidates(&self.oldest);

@@ -32,8 +32,12 @@ pub trait Filter: Debug + Send + Sync {
     fn opens(&self) -> bool;
     /// Whether its content is such.
     fn takes(&self, content: &[u8]) -> bool;
-    /// The options that none of these items meets, as they were written.
-    fn unmet(&self, items: &[&Item]) -> Vec<String>;
+    /// The flag values that match none of the selected items, as they were written.
+    fn unmet(&self, selected: &[&Item]) -> Vec<String>;
+    /// The requested kinds that the backup does not know.
+    fn unknown_kinds(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 impl Choice {
@@ -72,22 +76,51 @@ impl Choice {
         Selection { include: self.include.clone(), exclude: self.exclude.clone() }
     }
 
-    /// What was asked for, by its option, of which the point has nothing that the other options leave: where the
-    /// rest is found, nobody else would say so. So it is with names that are to be left out; whoever leaves out a
-    /// pattern may mean what could be there.
-    #[must_use]
-    pub fn unmet(&self, manifest: &Manifest) -> Vec<String> {
-        let Self { include, exclude, .. } = self;
+    /// Lets each pattern that matches no path in the backup match the globs that `expand` returns for it.
+    pub fn add_aliases(&mut self, manifest: &Manifest, expand: impl Fn(&str) -> Vec<String>) {
         let items: Vec<&Item> = manifest.items.iter().collect();
-        let named: Vec<&Item> = items.iter().copied().filter(|item| self.names(item)).collect();
-        let left = unmatched(include, &named, manifest).into_iter();
+        for patterns in [&mut self.include, &mut self.exclude] {
+            let unmatched = unmatched(patterns, &items, manifest);
+            *patterns = patterns.with_aliases(|number, glob| match unmatched.contains(&number) {
+                true => expand(glob),
+                false => Vec::new(),
+            });
+        }
+    }
+
+    /// The flag values that select nothing, given the other flags.
+    ///
+    /// # Errors
+    /// When the filter needs the content of items, and it cannot be read.
+    pub async fn unmet(&self, point: &OpenedPoint) -> Result<Vec<String>, PointError> {
+        if self.is_whole() {
+            return Ok(Vec::new());
+        }
+        let places = self.places(point).await?;
+        let items = point.manifest().items.iter().enumerate();
+        let filtered =
+            items.filter(|(place, _)| places.as_ref().is_none_or(|all| all.contains(place)));
+        Ok(self.unmet_among(filtered.map(|(_, item)| item).collect(), point.manifest()))
+    }
+
+    /// Like [`Self::unmet`]. `selected`: the items that pass the source and the filter.
+    pub(crate) fn unmet_among(&self, mut selected: Vec<&Item>, manifest: &Manifest) -> Vec<String> {
+        let Self { include, exclude, .. } = self;
+        let matches = |patterns: &Patterns, item: &Item| {
+            patterns.matches_item(&item.key.path, item.kind)
+                || manifest.proofs.len() > 1
+                    && patterns.matches_item(&path_among(item, true), item.kind)
+        };
+        selected.retain(|item| {
+            (include.is_empty() || matches(include, item)) && !matches(exclude, item)
+        });
+        let left = unmatched(include, &selected, manifest).into_iter();
         let included = left.map(|number| format!("--include {}", include.globs()[number]));
-        let left = unmatched(exclude, &items, manifest).into_iter();
-        let left = left.filter(|number| exclude.may_be_a_name(*number));
-        let excluded = left.map(|number| format!("--exclude {}", exclude.globs()[number]));
-        let of_source: Vec<&Item> =
-            items.iter().copied().filter(|i| self.is_of_source(i)).collect();
-        let filtered = self.filter.iter().flat_map(|filter| filter.unmet(&of_source));
+        let unused = exclude.each().zip(exclude.globs());
+        let unused =
+            unused.filter(|(one, _)| !manifest.items.iter().any(|item| matches(one, item)));
+        let excluded = unused.map(|(_, glob)| format!("--exclude {glob}"));
+        let filtered = self.filter.iter().flat_map(|filter| filter.unmet(&selected));
         included.chain(excluded).chain(filtered).collect()
     }
 

@@ -127,6 +127,7 @@ impl SafetyFile {
                 source: Self::SOURCE.to_owned(),
                 state: ProofState::Unproved(REASON.to_owned()),
             }],
+            metadata: Default::default(),
         };
         let (sealed, bytes) = bundle::seal_manifest(
             Vec::new(),

@@ -32,6 +32,7 @@ pub(crate) fn point(items: &[(&str, &str, ItemKind)]) -> Manifest {
         totals: bundle::Totals::of(&items),
         items,
         proofs: sources.into_iter().map(proof).collect(),
+        metadata: Default::default(),
     }
 }
 

@@ -286,7 +286,9 @@ impl DirectorySource {
                 continue;
             }
             match statat(&fd, name, AtFlags::SYMLINK_NOFOLLOW) {
-                Ok(raw) if is_directory(&raw) && exclude.matches_directory(&child) => {}
+                Ok(raw) if is_directory(&raw) && exclude.matches_directory(&child) => {
+                    walk.left_out.all.extend(exclude.find_directory(&child));
+                }
                 Ok(raw) => self.take(child, &raw, walk, &mut below),
                 Err(rustix::io::Errno::NOENT) => {}
                 Err(_) => walk.listing.note_unknown(child),
@@ -416,7 +418,7 @@ impl DirectorySource {
         let Walk { mut listing, left_out, .. } = walk;
         // They may match what nobody could list.
         if listing.unknown.is_empty() {
-            let left_out = Some(&left_out.all);
+            let left_out = &left_out.all;
             listing.troubles.extend(unmatched(entries, &self.selection, &self.keys, left_out));
         }
         listing.troubles.extend(links::troubles(&self.path, entries, &self.places));

@@ -21,7 +21,7 @@ use toml::de::{DeValue, Error, ValueDeserializer};
 use super::loss::LossRules;
 use super::{Follower, Guard, KINDS, Source, SourceError, Trouble, Watch};
 use crate::history::lines::Telling;
-use crate::kubernetes::SecretPlace;
+use crate::kubernetes::{KindCatalog, SecretPlace};
 use crate::patterns::{PatternError, Patterns};
 use crate::progress::Progress;
 
@@ -68,6 +68,8 @@ pub(crate) struct Name<'n> {
     pub(crate) pattern: &'n Patterns,
     /// Where it has to be; none: anywhere.
     pub(crate) namespaces: &'n [String],
+    /// The names of Kubernetes kinds.
+    pub(crate) kinds: &'n KindCatalog,
 }
 
 impl Kind {
@@ -181,6 +183,8 @@ pub(crate) struct Opening<'a> {
     pub(crate) sources: &'a [SourceConfig],
     /// The items of all sources in the last point, sorted by source.
     pub(crate) items: &'a [Item],
+    /// This source's metadata in the previous backup; empty if it has none.
+    pub(crate) metadata: &'a [u8],
     /// What hears of its changes, in a backup that is made because of them.
     pub(crate) follower: Option<Arc<dyn Follower>>,
     /// Whether the backup is made for a change, and not for everything.

@@ -2,10 +2,13 @@
 //! `normal`, `given`, `made`, `select`, `order`, `decide`, `managers`, `moved`, `ending`, `defaults`, `pruned`, `runs`, `volume`); the others talk to the API server, and only they know
 //! the library that does.
 
+mod aliases;
 mod api;
+mod backup_kinds;
 mod binary;
 mod bindings;
 mod called;
+mod catalog;
 mod collect;
 mod config;
 pub(crate) mod controllers;
@@ -53,6 +56,7 @@ mod words;
 pub use api::{Api, ApiFailure, Connection};
 pub use bindings::{AppBinding, app_bindings};
 pub use called::is_category;
+pub use catalog::KindCatalog;
 pub(crate) use config::KIND;
 pub use config::KubernetesConfig;
 pub(crate) use config::connection_of;

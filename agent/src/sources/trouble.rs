@@ -140,8 +140,8 @@ impl Trouble {
     pub const PATTERN_UNUSED: Self = Self::new(&Details {
         finding: &finding::PATTERN_UNUSED,
         words: [
-            "pattern of `keys` or `exclude` matches nothing",
-            "patterns of `keys` or `exclude` match nothing",
+            "pattern of `keys`, `exclude` or `status` matches nothing",
+            "patterns of `keys`, `exclude` or `status` match nothing",
         ],
         unproved: None,
         is_there: false,

@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use super::{Entry, Place, Trouble, Troubles};
 use crate::patterns::{Patterns, Selection};
 
-/// A trouble for each, with the pattern as it is written. What is a key is often said in advance by a wildcard,
-/// and what to leave out mostly: a name in `exclude` is worth a word all the same, and a wildcard is not.
-/// `left_out`: the places of the patterns that left something out, where that is known.
+/// Returns a trouble for each pattern that matches nothing. Patterns that may be precautions (all of `exclude`, and
+/// wildcards in `keys`) get a lower severity. `left_out`: the positions of the `exclude` patterns that matched.
 pub(crate) fn unmatched(
     entries: &[Entry],
     selection: &Selection,
     keys: &Patterns,
-    left_out: Option<&BTreeSet<usize>>,
+    left_out: &BTreeSet<usize>,
 ) -> Troubles {
     let Selection { include, exclude } = selection;
     let taken = entries.iter().map(|entry| &entry.path[..]);
@@ -32,11 +31,8 @@ pub(crate) fn unmatched(
         };
         troubles.push(told(trouble, "keys", keys, number));
     }
-    if let Some(used) = left_out {
-        let unused = (0..exclude.globs().len()).filter(|number| !used.contains(number));
-        for number in unused.filter(|number| exclude.may_be_a_name(*number)) {
-            troubles.push(told(Trouble::PATTERN_UNUSED, "exclude", exclude, number));
-        }
+    for number in (0..exclude.globs().len()).filter(|number| !left_out.contains(number)) {
+        troubles.push(told(Trouble::PATTERN_UNUSED, "exclude", exclude, number));
     }
     troubles
 }
@@ -48,7 +44,7 @@ mod tests {
     use crate::sources::{DirectorySource, Source};
 
     #[test]
-    fn patterns_that_match_nothing_are_told_and_precautions_are_not() {
+    fn every_pattern_without_a_match_is_reported() {
         let temp = tempfile::tempdir().unwrap();
         for name in ["site [eu].conf", "prod [eu].key", "left [out]"] {
             std::fs::write(temp.path().join(name), "x").unwrap();
@@ -72,6 +68,7 @@ mod tests {
             (Trouble::PATTERN_UNMATCHED, "include: left*"),
             (Trouble::PATTERN_UNMATCHED, "keys: left [out]"),
             (Trouble::PATTERN_UNUSED, "keys: *.pem"),
+            (Trouble::PATTERN_UNUSED, "exclude: *.tmp"),
             (Trouble::PATTERN_UNUSED, "exclude: temp"),
         ];
         assert_eq!(found(&config), expected.map(|(trouble, text)| (trouble, text.to_owned())));

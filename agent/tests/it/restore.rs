@@ -381,6 +381,7 @@ fn forge(story: &Story, cluster: ClusterId) {
         items: vec![],
         totals: bundle::Totals::default(),
         proofs: vec![],
+        metadata: Default::default(),
     };
     let none = proto_types::BundleId::ZERO;
     let (sealed, bytes) =

@@ -363,6 +363,7 @@ fn any_manifest(sequence: u64) -> impl Strategy<Value = Manifest> {
             totals: Totals::of(&items),
             items,
             proofs: vec![Proof { source: "a".into(), state: ProofState::Failed(why) }],
+            metadata: Default::default(),
         }
     })
 }

@@ -155,6 +155,7 @@ impl World {
             totals: Totals::of(&items),
             items,
             proofs: vec![Proof { source: "files".into(), state: ProofState::Proved }],
+            metadata: Default::default(),
         };
         let (full_sealed, full_file) =
             seal_manifest(Vec::new(), &keyring, &identity(1), BundleId::ZERO, &full, &random)

@@ -149,6 +149,7 @@ impl Story<'_> {
             items: Vec::new(),
             totals: bundle::Totals::default(),
             proofs: Vec::new(),
+            metadata: Default::default(),
         };
         let predecessor = BundleId::from_slice(&head.manifest_id).map_err(|_| unfit("manifest"))?;
         let manifest =

@@ -3,6 +3,8 @@
 
 mod view;
 
+use std::collections::BTreeSet;
+
 use agent::history::{self, Comparison, Detail, Side, Timeline, Told, Unread, Wanted};
 use agent::point_store::PointInfo;
 use agent::progress::NoProgress;
@@ -64,6 +66,7 @@ struct Question<'a> {
     keys: &'a [PointKey],
     since: LogTime,
     until: Option<LogTime>,
+    items: &'a ItemArgs,
     wanted: Wanted,
     is_full: bool,
 }
@@ -82,6 +85,8 @@ struct Answer {
     is_origin_proven: bool,
     /// Whether it has or had any item that was asked for.
     has_any: bool,
+    /// The `-n` values that match an item that it has or had.
+    namespaces: BTreeSet<String>,
     /// Its sources that are servers with a state, which a point that is made for a change takes over unread.
     servers: Vec<String>,
 }
@@ -99,7 +104,8 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
     let fleet = Fleet::connect(context)?;
     let clusters = chosen(arguments, &labels, fleet.clusters().await?)?;
     let (wanted, is_full) = (arguments.items.all(), arguments.lines.full);
-    let question = Question { fleet: &fleet, keys: &keys, since, until, wanted, is_full };
+    let items = &arguments.items;
+    let question = Question { fleet: &fleet, keys: &keys, since, until, items, wanted, is_full };
     let bar = context.screen.count_bar().with_message("clusters");
     bar.set_length(clusters.len() as u64);
     let answers = stream::iter(&clusters)
@@ -116,6 +122,11 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
         && answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(lacks_it))
     {
         return Err(error);
+    }
+    // A cluster that could not be read may have the namespace.
+    if verdict(&answers).is_ok() {
+        let read = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()?.as_ref());
+        items.warn_unmatched(&read.flat_map(|answer| answer.namespaces.clone()).collect(), context);
     }
     let view = ChangesView::of(&answers, (since, until), arguments, context.now.time_zone());
     context.screen.show(&view, |view| view.describe(&arguments.lines))?;
@@ -172,6 +183,14 @@ impl Question<'_> {
             history::timeline(&reader, points, what, &NoProgress).await?;
         let has_any = !timeline.steps.is_empty()
             || past.opened.manifest().items.iter().any(|item| (self.wanted)(item));
+        let changed = timeline
+            .steps
+            .iter()
+            .flat_map(|step| &step.pairs)
+            .flat_map(|pair| pair.sides())
+            .flatten();
+        let namespaces =
+            self.items.matched_namespaces(changed.chain(&past.opened.manifest().items));
         timeline.keep_within(self.since, self.until);
         let comparisons = timeline.steps.iter().map(|step| {
             let infos = [step.newer + 1, step.newer].map(|place| &timeline.points[place].info);
@@ -190,7 +209,17 @@ impl Question<'_> {
         let is_origin_proven =
             past.opened.origin() == Origin::Proven && !reader.has_met_replaced_signer();
         let (newest, removed) = (past.points[0].committed_ms, Vec::new());
-        Ok(Answer { timeline, told, newest, unread, removed, is_origin_proven, has_any, servers })
+        Ok(Answer {
+            timeline,
+            told,
+            newest,
+            unread,
+            removed,
+            is_origin_proven,
+            has_any,
+            namespaces,
+            servers,
+        })
     }
 }
 

@@ -1,11 +1,13 @@
 //! What `backup history`, `backup diff` and `changes` share: the points of a cluster, listed and opened through the
 //! newest that a key opens; the options that choose items; and the lines of a change on a screen.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use agent::OpenedPoint;
 use agent::heads::KnownHeads;
 use agent::history::{self, Named, Reader, Told, Unread, Wanted};
+use agent::kubernetes::KindCatalog;
 use agent::point_store::{PointInfo, PointSelector};
 use agent::shown::plain;
 use bundle::Item;
@@ -29,8 +31,8 @@ const PAGE: u64 = 200;
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct ItemArgs {
-    /// Only objects of this namespace; may stand several times
-    #[arg(long, short, value_name = "NAME")]
+    /// Only objects of this namespace; separate several with commas, or repeat the flag
+    #[arg(long, short, value_name = "NAME", value_delimiter = ',')]
     pub namespace: Vec<String>,
     /// Only what is of this source in the agent's config, where it has several
     #[arg(long, value_name = "NAME")]
@@ -38,16 +40,39 @@ pub struct ItemArgs {
 }
 
 impl ItemArgs {
-    /// Those that are called so.
-    pub(crate) fn called(&self, text: &str) -> Wanted {
-        let named = Named::new(text, self.source.as_deref(), &self.namespace);
-        Arc::new(move |item: &Item| named.is(item))
+    /// The items with this name, which may be a list of Kubernetes kinds.
+    pub(crate) fn called(&self, text: &str, kinds: &Arc<KindCatalog>) -> Wanted {
+        let named = |term: String| {
+            Named::new(&term, self.source.as_deref(), &self.namespace).with_kinds(kinds.clone())
+        };
+        let terms = kinds.split_list(text).into_iter().chain([text.to_owned()]);
+        let names: Vec<Named> = terms.map(named).collect();
+        Arc::new(move |item: &Item| names.iter().any(|name| name.is(item)))
+    }
+
+    /// The `-n` values that match one of these items.
+    pub(crate) fn matched_namespaces<'i>(
+        &self,
+        items: impl Iterator<Item = &'i Item> + Clone,
+    ) -> BTreeSet<String> {
+        let is_matched = |namespace: &&String| {
+            let named = Named::new("*", self.source.as_deref(), std::slice::from_ref(*namespace));
+            items.clone().any(|item| named.is(item))
+        };
+        self.namespace.iter().filter(is_matched).cloned().collect()
+    }
+
+    /// Warns about each `-n` value that is not among `matched`.
+    pub(crate) fn warn_unmatched(&self, matched: &BTreeSet<String>, context: &Context) {
+        for namespace in self.namespace.iter().filter(|namespace| !matched.contains(*namespace)) {
+            context.screen.warn(&format!("-n {namespace} matches nothing"));
+        }
     }
 
     /// Whatever they are called.
     pub(crate) fn all(&self) -> Wanted {
         if !self.namespace.is_empty() {
-            return self.called("*");
+            return self.called("*", &Arc::default());
         }
         let source = self.source.clone();
         Arc::new(move |item: &Item| source.as_ref().is_none_or(|name| *name == item.key.source))

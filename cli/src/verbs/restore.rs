@@ -202,11 +202,17 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     // All that can be wrong on this machine is found before the fleet is asked.
     let key = arguments.key.read()?;
     let targets = targets::named(&arguments)?;
-    let request = arguments.request()?;
+    let mut request = arguments.request()?;
     check_policy(request.on_conflict, &targets)?;
     let found = find(&arguments, context).await?;
     let store = found.store.clone();
-    let done = match found.open(&key, context).await {
+    let opening = async {
+        let opened = found.open(&key, context).await?;
+        arguments.kubernetes.resolve_kinds(&mut request.choice, &opened).await?;
+        Ok::<_, CliError>(opened)
+    };
+    let opened = opening.await;
+    let done = match opened {
         Ok(opened) => {
             let held = held::find(&opened, &arguments, context).await;
             held.iter().for_each(|backup| context.screen.note(&backup.warning()));
@@ -256,7 +262,7 @@ impl Way<'_> {
             plan => plan?,
         };
         later::give(self, opened, &mut plan, later).await?;
-        let unmet = unmet(opened, &request.choice, screen);
+        let unmet = unmet(opened, &request.choice, &plan, screen).await?;
         let dangling = dangling(&plan, screen);
         let before = match arguments.from {
             Some(_) => None,

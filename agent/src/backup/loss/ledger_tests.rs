@@ -39,6 +39,7 @@ fn manifest(sequence: u64, kind: &Kind, content: &Content) -> Manifest {
         }],
     };
     Manifest {
+        metadata: Default::default(),
         sequence: Sequence::new(sequence),
         key_bundle: BundleId::ZERO,
         form: Form::Full,

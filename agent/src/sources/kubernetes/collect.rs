@@ -8,6 +8,7 @@ use serde_json::json;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::api::{Api, ApiFailure};
+use super::catalog::KindCatalog;
 use super::definitions::{Definitions, NOT_SERVED, is_missing, looks};
 use super::earlier::Fuller;
 use super::inventory::{Inventory, entry};
@@ -18,7 +19,7 @@ use super::select::ANY_KIND;
 use super::source::{
     ANOTHER_VERSION, Fingerprint, Held, NOT_FOUND, SILENT, WENT_AWAY, form, name_of,
 };
-use super::troubles::{FORBIDDEN, KIND_VANISHED};
+use super::troubles::{self, API_UNAVAILABLE, KIND_VANISHED};
 use super::{CLUSTER_ITEM, Policy, normal, versions};
 use crate::sources::{Entry, Place, Trouble};
 
@@ -33,22 +34,28 @@ pub(super) struct Collector<'a> {
     pub(super) policy: Arc<Policy>,
     /// Kinds that there were when it was listed last.
     pub(super) known: &'a [KindName],
+    /// The discovery data of the previous backup, for kinds that the server does not name right now.
+    pub(super) previous_catalog: &'a KindCatalog,
     pub(super) held: Arc<Mutex<Held>>,
 }
 
 impl Collector<'_> {
     /// Everything that the policy takes, and what could not be listed; what is in it is held for who
     /// reads it soon after.
-    pub(super) async fn collect(&self) -> Result<Inventory, ApiFailure> {
+    pub(super) async fn collect(&mut self) -> Result<Inventory, ApiFailure> {
         let mut found = Inventory::default();
         let (uid, mut kinds) = tokio::try_join!(self.api.cluster_uid(), Kinds::discover(self.api))?;
+        let mut catalog = kinds.catalog().clone();
+        catalog.fill(self.previous_catalog, |kind| self.known.contains(kind));
+        self.policy = Arc::new(self.policy.resolve(self.api, &catalog).await?);
+        found.policy = self.policy.clone();
         let about = normal::encode(&json!({ "kubeSystemUid": uid }));
         found.add(CLUSTER_ITEM.to_vec(), Fingerprint::of(&about), Place::Config);
         self.with_held(|held| held.keep(CLUSTER_ITEM, about));
         let mut stored = versions::Stored::default();
         stored.prefer(self.api, &mut kinds, |kind| self.policy.lists(kind)).await;
         for group in kinds.unread().filter(|group| self.policy.lists(group)) {
-            self.note(&mut found, Trouble::UNREADABLE, &group.to_string(), SILENT);
+            self.note(&mut found, API_UNAVAILABLE, &group.to_string(), SILENT);
             for kind in kinds.of_group(&group.group) {
                 found.listing.unknown.except(kind.to_string().into_bytes());
             }
@@ -58,6 +65,8 @@ impl Collector<'_> {
         self.collect_kinds(wanted, &mut found).await?;
         self.collect_promised(&mut found).await?;
         self.with_held(|held| {
+            found.kinds = held.kinds.clone();
+            found.used_excludes = std::mem::take(&mut held.used_excludes);
             let left = std::mem::take(&mut held.left);
             found.entries.retain(|entry| {
                 let is_left = left.contains(&entry.path);
@@ -97,10 +106,7 @@ impl Collector<'_> {
                 Err(ApiFailure::NotFound) => vanished.push(kind),
                 Err(failure) if self.api.is_away(&failure).await => return Err(failure),
                 Err(failure) => {
-                    let trouble = match failure {
-                        ApiFailure::Forbidden { .. } => FORBIDDEN,
-                        _ => Trouble::UNREADABLE,
-                    };
+                    let trouble = troubles::of_failure(&failure);
                     self.note(found, trouble, &kind.name.to_string(), &failure.to_string());
                 }
             }
@@ -147,7 +153,7 @@ impl Collector<'_> {
             let silent: BTreeSet<&String> = groups.collect();
             for group in &silent {
                 let group = KindName::new(group, ANY_KIND).to_string();
-                self.note(found, Trouble::UNREADABLE, &group, SILENT);
+                self.note(found, API_UNAVAILABLE, &group, SILENT);
             }
             if !served.is_empty() {
                 let served = served.into_iter().filter(|kind| kind.is_listable());
@@ -230,6 +236,7 @@ async fn collect_kind(
                     held().left.insert(endpoints);
                 }
                 if !policy.takes(&name, &object) {
+                    held().used_excludes.extend(policy.selection.exclude.find(&name.path()).0);
                     return;
                 }
                 let bytes = form(policy, &kind, &name, object);

@@ -14,8 +14,8 @@ use super::called::has_name;
 use super::controllers::{self, Controller, config::RawController};
 use super::inventory::namespaces;
 use super::{
-    CLUSTER_ITEM, Connection, KubernetesSource, Mirror, Policy, finding_kinds, follow, kinds_of,
-    troubles,
+    CLUSTER_ITEM, Connection, KindCatalog, KubernetesSource, Mirror, Policy, finding_kinds, follow,
+    kinds_of, troubles,
 };
 use crate::patterns::Selection;
 use crate::sources::{
@@ -47,6 +47,8 @@ pub struct KubernetesConfig {
     pub on_change: bool,
     /// Deployments and StatefulSets that are watched over.
     pub controllers: Vec<Controller>,
+    /// How many `exclude` patterns come from the file. The agent adds the rest.
+    pub(super) configured_excludes: usize,
 }
 
 #[derive(Deserialize)]
@@ -82,6 +84,7 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     }
     let kubeconfig = keys.kubeconfig.map(|path| table.base.join(path));
     let connection = Connection { kubeconfig, context: keys.context };
+    let configured_excludes = keys.exclude.len();
     // The KEK goes into key bundles by itself. As an object it would come back with a restore, and take the place of a
     // newer one.
     if let Some(secret) = table.store_secret.filter(|secret| secret.connection == connection) {
@@ -96,10 +99,17 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
         status: table.patterns("status", &keys.status),
         labels: keys.labels.unwrap_or_default(),
         everything: keys.everything,
+        ..Policy::default()
     };
     let on_change = keys.on_change;
     let controllers = controllers::config::check(keys.controllers, on_change, table.problems);
-    Ok(Arc::new(KubernetesConfig { connection, policy, on_change, controllers }))
+    Ok(Arc::new(KubernetesConfig {
+        connection,
+        policy,
+        on_change,
+        controllers,
+        configured_excludes,
+    }))
 }
 
 impl Settings for KubernetesConfig {
@@ -110,8 +120,18 @@ impl Settings for KubernetesConfig {
             // When it is looked at, and what is watched over: a point holds the same.
             on_change: _,
             controllers: _,
+            configured_excludes: _,
         } = self;
-        let Policy { selection, keys, status, labels, everything } = policy;
+        // The last two come from the cluster, not from the config.
+        let Policy {
+            selection,
+            keys,
+            status,
+            labels,
+            everything,
+            literal_words: _,
+            looked_up_namespaces: _,
+        } = policy;
         let Selection { include, exclude } = selection;
         said.is("kubeconfig", kubeconfig.as_deref().unwrap_or("".as_ref()));
         said.is("context", context.as_deref().unwrap_or_default());
@@ -131,7 +151,8 @@ impl Settings for KubernetesConfig {
         let keys = secrets.filter(|secret| secret.connection == self.connection);
         let keys = keys.map(|secret| format!("core/Secret/{}/{}", secret.namespace, secret.name));
         let keys = keys.map(String::into_bytes).collect();
-        Ok(Arc::new(KubernetesSource::open(name, self, mirror, known)?.with_keys(keys)))
+        let catalog = KindCatalog::decode(opening.metadata);
+        Ok(Arc::new(KubernetesSource::open(name, self, mirror, known, catalog)?.with_keys(keys)))
     }
 
     fn is_followed(&self) -> bool {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::called::is_called_by;
+use super::catalog::KindCatalog;
 use super::name::{KindName, ObjectName};
 use crate::restore::{Action, Policy};
 
@@ -117,8 +118,13 @@ pub(crate) fn is_of_one_cluster(name: &ObjectName) -> bool {
 }
 
 /// Whether an object is of one of these kinds, or one of these itself, and in one of these namespaces; none: of any.
-pub(crate) fn is_of(name: &ObjectName, kinds: &[String], namespaces: &[String]) -> bool {
-    let is_kind = |wanted: &String| is_called_by(name, wanted);
+pub(crate) fn is_of(
+    name: &ObjectName,
+    kinds: &[String],
+    namespaces: &[String],
+    catalog: &KindCatalog,
+) -> bool {
+    let is_kind = |wanted: &String| is_called_by(name, wanted, catalog);
     let namespace = match &name.namespace {
         Some(namespace) => Some(namespace),
         None if name.kind.is("", "Namespace") => Some(&name.name),
@@ -289,7 +295,11 @@ mod tests {
         ] {
             let name = ObjectName::parse(path.as_bytes()).unwrap();
             let owned = |texts: &[&str]| texts.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>();
-            assert_eq!(is_of(&name, &owned(kinds), &owned(namespaces)), expected, "{path}");
+            assert_eq!(
+                is_of(&name, &owned(kinds), &owned(namespaces), &KindCatalog::default()),
+                expected,
+                "{path}"
+            );
         }
     }
 

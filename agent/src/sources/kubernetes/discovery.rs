@@ -90,7 +90,7 @@ fn resources(list: &Value) -> Vec<APIResourceDiscovery> {
     let names: HashSet<&str> = names.filter_map(|found| found["name"].as_str()).collect();
     let resource = |found: &Value| {
         let text = |field: &str| found[field].as_str().map(str::to_owned);
-        let verbs = found["verbs"].as_array().into_iter().flatten();
+        let texts = |field: &str| serde_json::from_value(found[field].clone()).unwrap_or_default();
         // Those with a slash are parts of others.
         let name = text("name").filter(|name| !name.contains('/'))?;
         let has_status = names.contains(format!("{name}/status").as_str());
@@ -104,8 +104,10 @@ fn resources(list: &Value) -> Vec<APIResourceDiscovery> {
             response_kind: Some(GroupVersionKind { kind: text("kind"), ..Default::default() }),
             scope: Some(scope.to_owned()),
             subresources: has_status.then_some(status).into_iter().collect(),
-            verbs: verbs.filter_map(Value::as_str).map(str::to_owned).collect(),
-            ..APIResourceDiscovery::default()
+            verbs: texts("verbs"),
+            singular_resource: text("singularName"),
+            short_names: texts("shortNames"),
+            categories: texts("categories"),
         })
     };
     list["resources"].as_array().into_iter().flatten().filter_map(resource).collect()

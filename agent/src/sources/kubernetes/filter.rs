@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bundle::{Item, ItemKind};
 use serde_json::Value;
 
+use super::catalog::KindCatalog;
 use super::decide::is_of;
 use super::name::ObjectName;
 use crate::restore::Filter;
@@ -18,6 +19,8 @@ pub struct ObjectFilter {
     pub namespaces: Vec<String>,
     /// Labels that objects must have; a value, or any.
     pub labels: BTreeMap<String, Option<String>>,
+    /// The names of the kinds in the backup.
+    pub catalog: KindCatalog,
 }
 
 impl ObjectFilter {
@@ -26,16 +29,16 @@ impl ObjectFilter {
     pub fn is_empty(&self) -> bool {
         self.kinds.is_empty() && self.namespaces.is_empty() && self.labels.is_empty()
     }
-}
 
-fn is_among(item: &Item, kinds: &[String], namespaces: &[String]) -> bool {
-    let name = (item.kind == ItemKind::Object).then(|| ObjectName::parse(&item.key.path));
-    name.flatten().is_some_and(|name| is_of(&name, kinds, namespaces))
+    fn is_among(&self, item: &Item, kinds: &[String], namespaces: &[String]) -> bool {
+        let name = (item.kind == ItemKind::Object).then(|| ObjectName::parse(&item.key.path));
+        name.flatten().is_some_and(|name| is_of(&name, kinds, namespaces, &self.catalog))
+    }
 }
 
 impl Filter for ObjectFilter {
     fn names(&self, item: &Item) -> bool {
-        is_among(item, &self.kinds, &self.namespaces)
+        self.is_among(item, &self.kinds, &self.namespaces)
     }
 
     fn opens(&self) -> bool {
@@ -52,7 +55,7 @@ impl Filter for ObjectFilter {
 
     fn unmet(&self, items: &[&Item]) -> Vec<String> {
         let has = |kinds: &[String], namespaces: &[String]| {
-            items.iter().any(|item| is_among(item, kinds, namespaces))
+            items.iter().any(|item| self.is_among(item, kinds, namespaces))
         };
         let kinds = self.kinds.iter();
         let kinds = kinds.filter(|kind| !has(&[(*kind).clone()], &self.namespaces));
@@ -60,6 +63,14 @@ impl Filter for ObjectFilter {
         let namespaces = namespaces.filter(|namespace| !has(&self.kinds, &[(*namespace).clone()]));
         let kinds = kinds.map(|kind| format!("--kind {kind}"));
         kinds.chain(namespaces.map(|namespace| format!("-n {namespace}"))).collect()
+    }
+
+    fn unknown_kinds(&self) -> Vec<String> {
+        let is_unknown = |text: &&String| {
+            let without_name = text.rsplit_once('/').map(|(kind, _)| kind);
+            !self.catalog.knows(text) && !without_name.is_some_and(|kind| self.catalog.knows(kind))
+        };
+        self.kinds.iter().filter(is_unknown).cloned().collect()
     }
 }
 
@@ -86,7 +97,8 @@ mod tests {
                 exclude: Patterns::to_leave_out(exclude).unwrap(),
                 filter: (!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn Filter>),
             };
-            choice.unmet(&point)
+            choice
+                .unmet_among(point.items.iter().filter(|item| choice.names(item)).collect(), &point)
         };
         let unmet = |kinds: &[&str], namespaces: &[&str], include: &[&str]| {
             told(kinds, namespaces, include, &[])
@@ -100,6 +112,10 @@ mod tests {
             ["--kind Secret", "-n slip"]
         );
         // Who leaves out a name means something that is there, wherever else the other options look.
-        assert_eq!(told(&[], &["shop"], &[], &["db", "APP", "*.bak"]), ["--exclude APP"]);
+        assert_eq!(
+            told(&[], &["shop"], &[], &["db", "APP", "*.bak"]),
+            ["--exclude APP", "--exclude *.bak"]
+        );
+        assert_eq!(unmet(&["cm", "secret"], &[], &["app"]), ["--kind secret"]);
     }
 }

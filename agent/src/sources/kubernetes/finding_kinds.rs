@@ -7,6 +7,17 @@ proto_types::finding_kinds! {
     FORBIDDEN = "source-forbidden", Critical, ByItself,
         "`strongroom agent rbac --config agent.toml --kubeconfig ADMIN | kubectl apply -f -` grants what is missing; \
          skipped.txt in the agent's state_dir names verb and resource";
+    /// The server behind a Kubernetes API does not answer, usually an aggregated API server or a conversion webhook.
+    /// Backups keep its objects from the previous backup, and are incomplete.
+    API_UNAVAILABLE = "source-api-unavailable", Critical, ByItself,
+        "`kubectl get apiservices` shows which API is unavailable, and skipped.txt in the agent's state_dir names the group and \
+         the cause. Repair its server or webhook, delete the APIService if it is obsolete, or add the group to `exclude` in \
+         agent.toml";
+    /// A lowercase word in `exclude`, such as `ingress`, is a kubectl name of a kind that the previous backup contains, and
+    /// no namespace has that name. The kind is no longer backed up.
+    KIND_EXCLUDED = "source-kind-excluded", Warning, ByPerson,
+        "the agent's log names the word and the kind. If you meant a namespace, write `*/*/NAME/**` instead. Then run \
+         `strongroom finding clear`";
     /// No pod of a watched controller has been ready for 15 seconds, although some are desired. Its objects
     /// are in the points. Scaled to zero is maintenance, and no finding.
     CONTROLLER_STOPPED = "controller-stopped", Critical, ByItself,

@@ -1,12 +1,13 @@
 //! What a cluster has, as a backup is told.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bundle::{Item, ItemKind};
 
-use super::CLUSTER_ITEM;
 use super::source::Fingerprint;
 use super::troubles::KIND_VANISHED;
+use super::{CLUSTER_ITEM, Kinds, Policy};
 use crate::sources::{Attributes, Entry, Listing, Place, Trouble};
 
 /// Objects, and what could not be listed.
@@ -14,6 +15,12 @@ use crate::sources::{Attributes, Entry, Listing, Place, Trouble};
 pub(crate) struct Inventory {
     pub(crate) entries: Vec<Entry>,
     pub(crate) listing: Listing,
+    /// The kinds that the cluster serves.
+    pub(super) kinds: Kinds,
+    /// The resolved policy that selected the objects.
+    pub(super) policy: Arc<Policy>,
+    /// The positions of the `exclude` patterns that matched an object.
+    pub(super) used_excludes: BTreeSet<usize>,
 }
 
 impl Inventory {

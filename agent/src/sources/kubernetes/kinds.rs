@@ -8,6 +8,7 @@ use ::kube::core::discovery::v2::APIGroupDiscovery;
 use serde_json::Value;
 
 use super::api::{Api, ApiFailure, Asked};
+use super::catalog::{ApiResource, KindCatalog};
 use super::decide;
 use super::discovery;
 use super::earlier::Earlier;
@@ -133,6 +134,7 @@ pub struct Kinds {
     served: BTreeMap<KindName, Vec<Kind>>,
     unread: BTreeSet<KindName>,
     earlier: BTreeMap<KindName, Arc<Vec<Earlier>>>,
+    catalog: KindCatalog,
 }
 
 impl Kinds {
@@ -159,12 +161,23 @@ impl Kinds {
                 for resource in version.resources {
                     let kind = resource.response_kind.and_then(|kind| kind.kind);
                     let (Some(kind), Some(plural)) = (kind, resource.resource) else { continue };
+                    let namespaced = resource.scope.as_deref() == Some("Namespaced");
+                    kinds.catalog.add(ApiResource {
+                        group: name.clone(),
+                        kind: kind.clone(),
+                        versions: vec![number.clone()],
+                        plural: plural.clone(),
+                        singular: resource.singular_resource.unwrap_or_default(),
+                        short_names: resource.short_names,
+                        categories: resource.categories,
+                        namespaced,
+                    });
                     let mut parts = resource.subresources.iter();
                     kinds.add(Kind {
                         name: KindName::new(&name, &kind),
                         version: number.clone(),
                         plural,
-                        namespaced: resource.scope.as_deref() == Some("Namespaced"),
+                        namespaced,
                         has_status: parts.any(|part| part.subresource.as_deref() == Some("status")),
                         is_mixed: false,
                         verbs: resource.verbs,
@@ -182,6 +195,12 @@ impl Kinds {
             versions.iter_mut().for_each(|version| version.is_mixed = true);
         }
         self.kinds.insert(versions[0].name.clone(), versions[0].clone());
+    }
+
+    /// The names of the kinds.
+    #[must_use]
+    pub const fn catalog(&self) -> &KindCatalog {
+        &self.catalog
     }
 
     /// From now on a kind is read in this version.
@@ -203,6 +222,7 @@ impl Kinds {
         if newer.is_silent(&name.group) {
             self.unread.insert(KindName::new(&name.group, ANY_KIND));
         }
+        self.catalog.fill(&newer.catalog, |kind| kind == name);
         if let Some(kind) = newer.kinds.get(name) {
             self.kinds.insert(name.clone(), kind.clone());
             self.served.insert(name.clone(), newer.served.get(name).cloned().unwrap_or_default());

@@ -2,7 +2,7 @@
 //! of those that changed since the last point, up to a bound. A backup of changes lists from here
 //! and asks the server for nothing that did not change.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use proto_types::env::Clock;
@@ -59,6 +59,10 @@ pub(crate) struct Mirror {
 #[derive(Default)]
 struct State {
     kinds: Kinds,
+    /// The policy, resolved against `kinds`.
+    policy: Arc<Policy>,
+    /// The positions of the `exclude` patterns that have matched an object.
+    used_excludes: BTreeSet<usize>,
     standing: BTreeMap<KindName, Standing>,
     objects: BTreeMap<KindName, BTreeMap<Vec<u8>, (Fingerprint, Place)>>,
     /// Endpoints that the cluster makes for Services, by path: they are in no listing, whether they are there or not.
@@ -141,6 +145,20 @@ impl Mirror {
     /// The cluster's own item.
     pub(crate) fn set_cluster(&self, bytes: Zeroizing<Vec<u8>>) {
         self.with(|state| state.cluster = Some(bytes));
+    }
+
+    /// The resolved policy that selects the objects.
+    pub(super) fn policy(&self) -> Arc<Policy> {
+        self.with(|state| state.policy.clone())
+    }
+
+    pub(super) fn set_policy(&self, policy: Arc<Policy>) {
+        self.with(|state| state.policy = policy);
+    }
+
+    /// Records that these `exclude` patterns matched an object.
+    pub(super) fn note_excludes(&self, patterns: BTreeSet<usize>) {
+        self.with(|state| state.used_excludes.extend(patterns));
     }
 
     /// What the cluster serves, and which of it is followed. Kinds that are not any more are
@@ -304,7 +322,12 @@ impl Mirror {
                 return None;
             }
             let cluster = state.cluster.as_ref().filter(|_| state.is_whole())?;
-            let mut found = Inventory::default();
+            let mut found = Inventory {
+                kinds: state.kinds.clone(),
+                policy: state.policy.clone(),
+                used_excludes: state.used_excludes.clone(),
+                ..Inventory::default()
+            };
             found.add(CLUSTER_ITEM.to_vec(), Fingerprint::of(cluster), Place::Config);
             let objects = state.objects.values().flatten();
             for (path, (fingerprint, place)) in
@@ -598,7 +621,7 @@ mod tests {
         // A kind that is not served any more, and one that cannot be read.
         fill(&mirror, vec![seen("a", "2")]);
         mirror.trouble(&kind().name, FORBIDDEN, "no".to_owned());
-        let Inventory { entries, listing } = mirror.snapshot().unwrap();
+        let Inventory { entries, listing, .. } = mirror.snapshot().unwrap();
         assert_eq!(entries.len(), 1);
         assert_eq!(listing.troubles, [(FORBIDDEN, b"core/ConfigMap (no)".to_vec())]);
         assert!(listing.unknown.covers(b"core/ConfigMap/shop/a"));
@@ -612,7 +635,7 @@ mod tests {
         fill(&mirror, vec![seen("a", "2")]);
         mirror.unwatched(&kind().name, "no".to_owned());
         fill(&mirror, vec![seen("a", "2")]);
-        let Inventory { entries, listing } = mirror.snapshot().unwrap();
+        let Inventory { entries, listing, .. } = mirror.snapshot().unwrap();
         assert_eq!((entries.len(), listing.unknown.is_empty()), (2, true));
         assert_eq!(listing.troubles, [(FORBIDDEN, b"core/ConfigMap (no)".to_vec())]);
         mirror.unwatched(&kind().name, "no".to_owned());

@@ -47,7 +47,7 @@ pub fn rbac<'a>(
     let mut restored: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let mut statuses: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     let keeps_status = |kind: &Kind| {
-        let mut globs = policy.status.globs().iter();
+        let mut globs = policy.status.expanded();
         // Kubernetes' own kinds find out by themselves how things are.
         let is_kept = kind.has_status && globs.any(|glob| may_match(glob, &kind.name));
         decide::is_defined(&kind.name) && (is_kept || kind.is_mixed)
@@ -91,9 +91,11 @@ pub fn rbac<'a>(
     if account.restores {
         verbs.extend(WRITES);
     }
-    // Which cluster it is; a restore asks, too.
+    // Which cluster it is; a restore asks, too. The other names decide whether a pattern means a kind.
+    let mut namespaces = policy.looked_up_namespaces.clone();
+    namespaces.insert("kube-system".to_owned());
     let mut rules = vec![json!({
-        "apiGroups": [""], "resources": ["namespaces"], "resourceNames": ["kube-system"],
+        "apiGroups": [""], "resources": ["namespaces"], "resourceNames": namespaces,
         "verbs": ["get"],
     })];
     rules.extend(groups.iter().map(|(group, resources)| {

@@ -1,6 +1,8 @@
 //! Which objects a policy takes: by patterns over their names, and without what a cluster makes by
 //! itself. Pure; label selectors are the server's to apply.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::kinds::Kind;
@@ -53,6 +55,10 @@ pub struct Policy {
     pub labels: String,
     /// Also what the cluster makes by itself.
     pub everything: bool,
+    /// Patterns that name a namespace, and so are not read as kinds. Set by [`Policy::resolve`].
+    pub literal_words: BTreeSet<String>,
+    /// The namespaces that [`Policy::resolve`] looks up, which needs RBAC permission.
+    pub looked_up_namespaces: BTreeSet<String>,
 }
 
 impl Policy {
@@ -60,16 +66,16 @@ impl Policy {
     #[must_use]
     pub fn lists(&self, kind: &KindName) -> bool {
         let include = &self.selection.include;
-        let is_named = || include.globs().iter().any(|glob| names(glob, kind));
+        let is_named = || include.expanded().any(|glob| names(glob, kind));
         (self.everything || !is_noise(kind) || is_named())
             && !self.selection.exclude.matches(kind.to_string().as_bytes())
-            && (include.is_empty() || include.globs().iter().any(|glob| may_match(glob, kind)))
+            && (include.is_empty() || include.expanded().any(|glob| may_match(glob, kind)))
     }
 
     /// The same of a kind as it is served. What a server only shows is taken where it is asked for.
     #[must_use]
     pub fn lists_served(&self, kind: &Kind) -> bool {
-        let is_named = || self.selection.include.globs().iter().any(|glob| names(glob, &kind.name));
+        let is_named = || self.selection.include.expanded().any(|glob| names(glob, &kind.name));
         self.lists(&kind.name) && (!kind.is_view() || self.everything || is_named())
     }
 
@@ -84,7 +90,7 @@ impl Policy {
     /// Which objects of a kind are listed. What controllers keep of a kind that people write, too, is left out
     /// where it is: there is more of it than of all else.
     pub(super) fn which(&self, kind: &KindName) -> Which {
-        let is_wanted = || self.selection.include.globs().iter().any(|glob| names(glob, kind));
+        let is_wanted = || self.selection.include.expanded().any(|glob| names(glob, kind));
         // Services say better which Endpoints are kept.
         let is_told = || kind.is("", "Endpoints") && self.lists(&KindName::new("", "Service"));
         let without = made::without_kept(kind);
@@ -106,7 +112,7 @@ impl Policy {
 
     /// Whether a pattern that names its kind matches an object, and not only one that is for all kinds.
     fn asks_for(&self, name: &ObjectName) -> bool {
-        let mut globs = self.selection.include.globs().iter();
+        let mut globs = self.selection.include.expanded();
         globs.any(|glob| {
             names(glob, &name.kind) && Patterns::new(&[glob]).is_ok_and(|p| p.matches(&name.path()))
         })

@@ -1,15 +1,16 @@
 //! A Kubernetes cluster as a source. Listing brings the objects themselves, so what is read soon
 //! after is held in memory up to a bound, and read again from the server beyond it.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use serde_json::Value;
 use tokio::runtime::Handle;
 use zeroize::{Zeroize, Zeroizing};
 
 use super::api::{Api, ApiFailure};
+use super::catalog::KindCatalog;
 use super::collect::Collector;
 use super::definitions::Definitions;
 use super::earlier::{self, Earlier};
@@ -17,11 +18,13 @@ use super::inventory::Inventory;
 use super::kinds::{Kind, Kinds};
 use super::list::{Listed, Lister};
 use super::name::{KindName, ObjectName};
-use super::troubles::KIND_VANISHED;
-use super::{KubernetesConfig, Mirror, Policy, ending, managers, normal, runs, volume_snapshot};
+use super::troubles::{API_UNAVAILABLE, KIND_EXCLUDED, KIND_VANISHED};
+use super::{
+    CLUSTER_ITEM, KubernetesConfig, Mirror, Policy, ending, managers, normal, runs, volume_snapshot,
+};
 use crate::sources::{
     End, Entry, Held as HeldBytes, Listing, Place, ReadError, Reading, Source, SourceError,
-    Version, unmatched,
+    Trouble, Troubles, Version, unmatched,
 };
 
 /// Objects are held between listing and sealing up to so many bytes.
@@ -51,6 +54,10 @@ pub struct KubernetesSource {
     mirror: Option<Arc<Mirror>>,
     /// Kinds that the last point holds.
     known: Vec<KindName>,
+    /// The discovery data of the previous backup.
+    previous_catalog: KindCatalog,
+    /// The policy with its kinds resolved, once the cluster has been listed.
+    resolved: OnceLock<Policy>,
     again: tokio::sync::Mutex<Again>,
     /// Secrets that are keys because another source says so.
     keys: Vec<Vec<u8>>,
@@ -77,6 +84,8 @@ pub(super) struct Held {
     pub(super) definitions: Definitions,
     /// Endpoints that the cluster makes for Services, by path.
     pub(super) left: HashSet<Vec<u8>>,
+    /// See [`Inventory::used_excludes`].
+    pub(super) used_excludes: BTreeSet<usize>,
     /// Kinds of which objects were gone when they were read: how many, and whether the whole kind is.
     gone: BTreeMap<KindName, (u64, bool)>,
     /// Whether the server was listed, and not what watches told: that may be older.
@@ -94,6 +103,7 @@ impl KubernetesSource {
         config: &KubernetesConfig,
         mirror: Option<Arc<Mirror>>,
         known: Vec<KindName>,
+        previous_catalog: KindCatalog,
     ) -> Result<Self, SourceError> {
         let runtime = Handle::current();
         let api = runtime
@@ -107,6 +117,8 @@ impl KubernetesSource {
             held: Mutex::default(),
             mirror,
             known,
+            previous_catalog,
+            resolved: OnceLock::new(),
             again: tokio::sync::Mutex::default(),
             keys: Vec::new(),
         })
@@ -120,7 +132,9 @@ impl KubernetesSource {
     async fn collect(&self) -> Result<Inventory, ApiFailure> {
         let (policy, held) = (Arc::new(self.config.policy.clone()), Arc::default());
         let (source, known) = (&*self.name, &*self.known);
-        let collector = Collector { source, api: &self.api, policy, known, held };
+        let previous_catalog = &self.previous_catalog;
+        let mut collector =
+            Collector { source, api: &self.api, policy, known, previous_catalog, held };
         let listing = collector.collect().await?;
         let mut held = collector.held.lock().unwrap_or_else(PoisonError::into_inner);
         held.is_of_server = true;
@@ -161,7 +175,7 @@ impl KubernetesSource {
         }
         if again.lister.is_none() {
             let kind = self.kind_of(name).ok_or(ReadError::Vanished)?;
-            let which = self.config.policy.which(&kind.name);
+            let which = self.policy().which(&kind.name);
             again.lister = Some(Lister::of_contents(&self.api, &kind, which));
         }
         while !again.page.contains_key(path) {
@@ -175,7 +189,7 @@ impl KubernetesSource {
             let mut keep = |listed| {
                 let Listed::Object(object) = listed else { return };
                 let Some(name) = name_of(&kind, &object) else { return };
-                let bytes = form(&self.config.policy, &kind, &name, *object);
+                let bytes = form(self.policy(), &kind, &name, *object);
                 page.insert(name.path(), bytes);
             };
             if !matches!(lister.page(&mut keep).await, Ok(true)) {
@@ -183,6 +197,51 @@ impl KubernetesSource {
             }
         }
         again.page.remove(path).ok_or(ReadError::Vanished)
+    }
+
+    fn policy(&self) -> &Policy {
+        self.resolved.get().unwrap_or(&self.config.policy)
+    }
+
+    /// Reports each pattern and label selector of the config that matches nothing.
+    fn unmatched_filters(&self, found: &Inventory) -> Troubles {
+        let Policy { selection, keys, status, labels, .. } = self.policy();
+        let mut used = found.used_excludes.clone();
+        used.extend(self.config.configured_excludes..selection.exclude.globs().len());
+        // An excluded kind is never listed.
+        for kind in found.kinds.catalog().iter().map(|(kind, _)| kind).chain(found.kinds.unread()) {
+            used.extend(selection.exclude.find(kind.to_string().as_bytes()).0);
+        }
+        let mut troubles = unmatched(&found.entries, selection, keys, &used);
+        for number in status.unmatched(found.entries.iter().map(|entry| &entry.path[..])) {
+            let pattern = format!("status: {}", status.globs()[number]);
+            troubles.push((Trouble::PATTERN_UNUSED, pattern.into_bytes()));
+        }
+        if !labels.is_empty() && found.entries.iter().all(|entry| entry.path == CLUSTER_ITEM) {
+            troubles.push((Trouble::PATTERN_UNMATCHED, format!("labels: {labels}").into_bytes()));
+        }
+        troubles
+    }
+
+    /// Reports the kinds of the previous backup that would otherwise disappear without a finding.
+    fn note_dropped_kinds(&self, found: &mut Inventory) {
+        for kind in &self.known {
+            let path = kind.to_string();
+            if let Some(word) = self.policy().word_excluding(kind) {
+                tracing::warn!(source = self.name, %kind, word, "`exclude` now excludes this kind");
+                found
+                    .listing
+                    .troubles
+                    .push((KIND_EXCLUDED, format!("{kind} ({word})").into_bytes()));
+            } else if found.kinds.get(kind).is_none()
+                && found.kinds.is_silent(&kind.group)
+                && self.policy().lists(kind)
+                && !found.listing.unknown.covers(path.as_bytes())
+            {
+                // Only the previous backup's discovery data shows that a pattern names this kind.
+                found.note_kind(API_UNAVAILABLE, &path, SILENT);
+            }
+        }
     }
 
     fn with_held<T>(&self, work: impl FnOnce(&mut Held) -> T) -> T {
@@ -237,7 +296,7 @@ impl KubernetesSource {
         let name = ObjectName::parse(path).ok_or(ReadError::Vanished)?;
         let kind = self.kind_of(&name).ok_or(ReadError::Vanished)?;
         match earlier::read(&self.api, &kind, &self.earlier(&name.kind), &name).await {
-            Ok((kind, object)) => Ok(form(&self.config.policy, &kind, &name, object)),
+            Ok((kind, object)) => Ok(form(self.policy(), &kind, &name, object)),
             Err(ApiFailure::NotFound) => Err(self.vanished(&kind).await),
             Err(failure) if self.api.is_away(&failure).await => {
                 tracing::warn!(source = self.name, %failure, "nothing more can be read");
@@ -295,16 +354,22 @@ impl Source for KubernetesSource {
     }
 
     fn chooses(&self, path: &[u8]) -> bool {
-        self.config.policy.selection.chooses(path)
+        self.policy().selection.chooses(path)
     }
 
     fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<Listing, SourceError> {
-        let Inventory { entries, mut listing } = self.look()?;
+        let mut inventory = self.look()?;
+        let mut catalog = inventory.kinds.catalog().clone();
+        catalog.fill(&self.previous_catalog, |kind| self.known.contains(kind));
+        self.resolved.get_or_init(|| inventory.policy.with_kinds(&catalog));
+        inventory.listing.metadata = catalog.encode();
+        self.note_dropped_kinds(&mut inventory);
         // They may match what nobody could list.
-        if listing.unknown.is_empty() {
-            let Policy { selection, keys, .. } = &self.config.policy;
-            listing.troubles.extend(unmatched(&entries, selection, keys, None));
+        if inventory.listing.unknown.is_empty() {
+            let troubles = self.unmatched_filters(&inventory);
+            inventory.listing.troubles.extend(troubles);
         }
+        let Inventory { entries, listing, .. } = inventory;
         for entry in entries {
             let place =
                 if self.keys.contains(&entry.path) { Place::KeyBundle } else { entry.place };

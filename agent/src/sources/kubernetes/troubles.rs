@@ -1,5 +1,6 @@
 //! What can be wrong with the objects of a cluster.
 
+use super::api::ApiFailure;
 use super::finding_kinds as finding;
 use crate::sources::{Details, Trouble};
 
@@ -28,4 +29,37 @@ pub(super) const KIND_VANISHED: Trouble = Trouble::new(&Details {
     is_there: false,
 });
 
-pub(super) const ALL: [Trouble; 2] = [FORBIDDEN, KIND_VANISHED];
+/// An aggregated API server or a conversion webhook is down.
+pub(super) const API_UNAVAILABLE: Trouble = Trouble::new(&Details {
+    finding: &finding::API_UNAVAILABLE,
+    words: [
+        "API group or kind cannot be listed because its server does not answer; the newest backup keeps its \
+         objects from the previous backup",
+        "API groups or kinds cannot be listed because their server does not answer; the newest backup keeps their \
+         objects from the previous backup",
+    ],
+    unproved: Some("unreadable (API does not answer)"),
+    is_there: true,
+});
+/// A word in `exclude` that could also name a namespace or an object excludes a kind that was backed up before.
+pub(super) const KIND_EXCLUDED: Trouble = Trouble::new(&Details {
+    finding: &finding::KIND_EXCLUDED,
+    words: [
+        "kind is no longer backed up because a word in `exclude` is one of its kubectl names",
+        "kinds are no longer backed up because words in `exclude` are their kubectl names",
+    ],
+    unproved: None,
+    is_there: false,
+});
+
+pub(super) const ALL: [Trouble; 4] = [FORBIDDEN, KIND_VANISHED, API_UNAVAILABLE, KIND_EXCLUDED];
+
+/// Classifies the failure to list one kind while the API server itself answers.
+pub(super) fn of_failure(failure: &ApiFailure) -> Trouble {
+    match failure {
+        ApiFailure::Forbidden { .. } => FORBIDDEN,
+        ApiFailure::Failed(_) | ApiFailure::OutOfReach(_) => API_UNAVAILABLE,
+        _ if failure.is_conversion() => API_UNAVAILABLE,
+        _ => Trouble::UNREADABLE,
+    }
+}

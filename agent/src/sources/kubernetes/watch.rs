@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ApiFailure};
+use super::catalog::KindCatalog;
 use super::definitions::{Definitions, NOT_SERVED, is_missing, looks};
 use super::earlier::Fuller;
 use super::events::{Told, WATCH_SECONDS, watch};
@@ -19,8 +20,9 @@ use super::kinds::{Kind, Kinds};
 use super::list::{Listed, Lister};
 use super::mirror::{Mirror, Seen};
 use super::name::KindName;
+use super::select::Policy;
 use super::source::{NOT_FOUND, SILENT, form, name_of};
-use super::troubles::FORBIDDEN;
+use super::troubles::{self, API_UNAVAILABLE};
 use super::{normal, versions};
 use crate::kubernetes::KubernetesConfig;
 use crate::sources::Trouble;
@@ -50,7 +52,8 @@ pub(crate) async fn follow(
     stop: CancellationToken,
 ) {
     let definitions = Mutex::default();
-    let work = Arc::new(Follower { source, config, mirror, definitions });
+    let work =
+        Arc::new(Follower { source, config, mirror, definitions, catalog: Mutex::default() });
     let ended = stop.clone();
     tokio::select! {
         () = work.run(&env, &stop) => {}
@@ -63,6 +66,8 @@ struct Follower {
     config: KubernetesConfig,
     mirror: Arc<Mirror>,
     definitions: Mutex<Definitions>,
+    /// Every kind that the cluster has served since the agent started.
+    catalog: Mutex<KindCatalog>,
 }
 
 /// The newest connection: what a kubeconfig says may have been renewed.
@@ -118,7 +123,7 @@ impl Follower {
         let waits = Waits::new(&format!("cluster of source {}", self.source), env.clock.clone());
         let mut delays = pauses(PAUSE, PAUSE_DEAF);
         loop {
-            let (api, mut kinds) = match self.look(&mut stored).await {
+            let (api, mut kinds, policy) = match self.look(&mut stored).await {
                 Ok(found) => found,
                 Err(failure) => {
                     waits.failed(failure.code(), &failure);
@@ -134,7 +139,9 @@ impl Follower {
             self.mirror.heard(None);
             let line = line.get_or_insert_with(|| Line(Arc::new(Mutex::new(api.clone())))).clone();
             line.set(api);
-            let policy = &self.config.policy;
+            // Objects that were selected by other patterns must be listed again.
+            let is_same_policy = policy.has_same_aliases(&self.mirror.policy());
+            self.mirror.set_policy(policy.clone());
             let wanted: BTreeMap<KindName, Kind> = kinds
                 .listable()
                 .filter(|kind| policy.lists_served(kind))
@@ -158,7 +165,7 @@ impl Follower {
             }
             let is_awaited = |name: &KindName| look_again.is_some() && unserved.contains(name);
             followed.retain(|name, (kind, token)| {
-                let stays = wanted.get(name) == Some(kind) || is_awaited(name);
+                let stays = is_same_policy && wanted.get(name) == Some(kind) || is_awaited(name);
                 if !stays {
                     token.cancel();
                     // Another version may have more of its objects.
@@ -181,11 +188,12 @@ impl Follower {
                 }
             }
             for group in &unread {
-                self.mirror.trouble(group, Trouble::UNREADABLE, SILENT.to_owned());
+                self.mirror.trouble(group, API_UNAVAILABLE, SILENT.to_owned());
             }
             // Definitions are followed by the policy's labels, too, which new ones need not have.
             let hears_of_kinds = unread.is_empty()
                 && policy.labels.is_empty()
+                && policy.looked_up_namespaces.is_empty()
                 && DEFINITIONS
                     .iter()
                     .all(|(group, kind)| wanted.contains_key(&KindName::new(group, kind)));
@@ -221,13 +229,21 @@ impl Follower {
     }
 
     /// Connects, and asks which cluster it is and what it serves.
-    async fn look(&self, stored: &mut versions::Stored) -> Result<(Api, Kinds), ApiFailure> {
+    async fn look(
+        &self,
+        stored: &mut versions::Stored,
+    ) -> Result<(Api, Kinds, Arc<Policy>), ApiFailure> {
         let api = Api::connect_agent(&self.config.connection).await?;
         let uid = api.cluster_uid().await?;
         self.mirror.set_cluster(normal::encode(&json!({ "kubeSystemUid": uid })));
         let mut kinds = Kinds::discover(&api).await?;
-        stored.prefer(&api, &mut kinds, |kind| self.config.policy.lists(kind)).await;
-        Ok((api, kinds))
+        // A kind that is missing for a moment keeps its names.
+        let mut catalog = kinds.catalog().clone();
+        catalog.fill(&self.catalog.lock().unwrap_or_else(PoisonError::into_inner), |_| true);
+        let policy = Arc::new(self.config.policy.resolve(&api, &catalog).await?);
+        *self.catalog.lock().unwrap_or_else(PoisonError::into_inner) = catalog;
+        stored.prefer(&api, &mut kinds, |kind| policy.lists(kind)).await;
+        Ok((api, kinds, policy))
     }
 
     async fn follow_kind(&self, line: &Line, preferred: &Kind) {
@@ -342,7 +358,11 @@ impl Follower {
                     was_deaf |= is_deaf;
                     if is_deaf && (!failure.is_of_server() || api.answers().await.is_ok()) {
                         // A list says whether this kind can be read at all; the others do not wait for it.
-                        self.mirror.trouble(&kind.name, Trouble::UNREADABLE, failure.to_string());
+                        self.mirror.trouble(
+                            &kind.name,
+                            troubles::of_failure(&failure),
+                            failure.to_string(),
+                        );
                         ear.hears();
                         return;
                     }
@@ -410,12 +430,8 @@ impl Follower {
         if api.is_away(failure).await {
             return Some(self.note_silence(failure, ear.is_deaf()));
         }
-        let trouble = match failure {
-            ApiFailure::Forbidden { .. } => FORBIDDEN,
-            // Of this kind alone, for half a minute: the others do not wait for it.
-            _ => Trouble::UNREADABLE,
-        };
-        self.mirror.trouble(&kind.name, trouble, failure.to_string());
+        // Only this kind is affected: the others do not wait for it.
+        self.mirror.trouble(&kind.name, troubles::of_failure(failure), failure.to_string());
         // It is known how it stands.
         ear.hears();
         None
@@ -426,7 +442,7 @@ impl Follower {
         let mut there = HashSet::new();
         let defines = Definitions::are(&kind.name);
         let mut definitions = Definitions::default();
-        let which = self.config.policy.which(&kind.name);
+        let which = self.mirror.policy().which(&kind.name);
         // What a watch tells later was written since, and is stored as it is told.
         let fuller = Fuller::list(api, &self.mirror.earlier(&kind.name), &which).await?;
         let version = Lister::of_contents(api, kind, which)
@@ -459,8 +475,8 @@ impl Follower {
 
     /// What is promised, wanted, and not among what the server names.
     fn unserved(&self, kinds: &Kinds) -> Vec<KindName> {
-        let definitions = self.definitions();
-        let unserved = definitions.unserved(kinds).filter(|kind| self.config.policy.lists(kind));
+        let (policy, definitions) = (self.mirror.policy(), self.definitions());
+        let unserved = definitions.unserved(kinds).filter(|kind| policy.lists(kind));
         unserved.cloned().collect()
     }
 
@@ -475,12 +491,13 @@ impl Follower {
 
     /// An object in the form that is kept, if the policy takes it.
     fn seen(&self, kind: &Kind, object: Value) -> Option<Seen> {
-        let policy = &self.config.policy;
+        let policy = &*self.mirror.policy();
         let name = name_of(kind, &object)?;
         if let Some((endpoints, is_left)) = policy.endpoints_of(&name, &object) {
             self.mirror.leave(endpoints, is_left);
         }
         if !policy.takes(&name, &object) {
+            self.mirror.note_excludes(policy.selection.exclude.find(&name.path()).0);
             return None;
         }
         let place = policy.place(&name);
@@ -495,7 +512,7 @@ impl Follower {
         version: &mut String,
         ear: &Ear<'_>,
     ) -> Result<(), ApiFailure> {
-        let which = self.config.policy.which(&kind.name);
+        let which = self.mirror.policy().which(&kind.name);
         let each = |told| {
             match told {
                 Told::Something => {
@@ -521,7 +538,7 @@ impl Follower {
                     }
                     if let Some(name) = name_of(kind, &object) {
                         if let Some((endpoints, _)) =
-                            self.config.policy.endpoints_of(&name, &object)
+                            self.mirror.policy().endpoints_of(&name, &object)
                         {
                             self.mirror.leave(endpoints, false);
                         }

@@ -109,12 +109,13 @@ async fn of_objects(
     context: &Context,
 ) -> Result<Vec<serde_json::Value>> {
     let kinds = Kinds::discover(api).await?;
-    for group in kinds.unread().filter(|group| source.policy.lists(group)) {
+    let policy = source.policy.resolve(api, kinds.catalog()).await?;
+    for group in kinds.unread().filter(|group| policy.lists(group)) {
         context.screen.warn(&format!(
             "the server behind {} does not answer: rights for its kinds are missing here; print them \
              again when it does, or exclude the group",
             group.group
         ));
     }
-    Ok(agent::kubernetes::rbac(&source.policy, kinds.listable(), account))
+    Ok(agent::kubernetes::rbac(&policy, kinds.listable(), account))
 }

@@ -61,7 +61,7 @@ pub(super) async fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
     let old = open(&arguments.old).await?;
     let compared = async {
         let new = open(&arguments.new).await?;
-        let view = compare(arguments, [&old, &new]).await;
+        let view = compare(arguments, [&old, &new], context).await;
         new.store().end().await;
         view
     };
@@ -75,7 +75,11 @@ pub(super) async fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
     context.screen.show(&view, DiffView::describe)
 }
 
-async fn compare(arguments: &DiffArgs, points: [&OpenedPoint; 2]) -> Result<DiffView> {
+async fn compare(
+    arguments: &DiffArgs,
+    points: [&OpenedPoint; 2],
+    context: &Context,
+) -> Result<DiffView> {
     let wanted = arguments.items.all();
     let [old, new] = [&arguments.old, &arguments.new].map(PointName::to_string);
     if let Some(error) = arguments.items.unmet(&format!("{old} and {new}"))
@@ -83,6 +87,8 @@ async fn compare(arguments: &DiffArgs, points: [&OpenedPoint; 2]) -> Result<Diff
     {
         return Err(error);
     }
+    let items = points.iter().flat_map(|point| &point.manifest().items);
+    arguments.items.warn_unmatched(&arguments.items.matched_namespaces(items), context);
     let mut diff = inspect::diff(points, &wanted, arguments.lines.full).await?;
     if arguments.lines.brief {
         diff.changed.iter_mut().for_each(|change| change.told = Told::default());

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use agent::OpenedPoint;
 use agent::history::{
     self, Change, Comparison, Detail, Likeness, Reader, Seen, Side, Stretch, Timeline, Told,
-    Wanted, WayBack, WaysBack,
+    WayBack, WaysBack,
 };
+use agent::kubernetes::KindCatalog;
 use agent::point_store::PointInfo;
 use agent::progress::{Progress, ProgressEvent};
 use agent::shown::{self, plain};
@@ -105,10 +107,9 @@ struct UnreadView {
 pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()> {
     let key = arguments.key.read()?;
     let text = arguments.object.join("/");
-    let wanted = arguments.items.called(&text);
     let searched = match arguments.from.is_empty() {
-        true => in_points(arguments, &text, key, &wanted, context).await?,
-        false => in_files(arguments, &text, &key, &wanted, context).await?,
+        true => in_points(arguments, &text, key, context).await?,
+        false => in_files(arguments, &text, &key, context).await?,
     };
     let Searched { cluster, timeline, .. } = &searched;
     let found = timeline.stretches();
@@ -124,6 +125,14 @@ pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()
         return Err(CliError::new(Code::NothingMatches, words)
             .with_remedy("`backup show` lists what a point holds"));
     }
+    let items = || found.values().map(|stretches| stretches[0].item);
+    for term in searched.kinds.split_list(&text) {
+        let wanted = arguments.items.called(&term, &searched.kinds);
+        if !items().any(|item| wanted(item)) {
+            context.screen.warn(&format!("{term} matches nothing in any backup of {cluster}"));
+        }
+    }
+    arguments.items.warn_unmatched(&arguments.items.matched_namespaces(items()), context);
     let (ways, zone) = (timeline.ways_back(), context.now.time_zone());
     let states = States { arguments, searched: &searched, found: &found, ways, zone };
     let items = found.values().map(|stretches| ItemView {
@@ -150,6 +159,8 @@ struct Searched {
     unread: Vec<UnreadView>,
     /// A file with a name that is like the one looked for.
     alike: Option<String>,
+    /// The Kubernetes kinds by which the name was resolved.
+    kinds: Arc<KindCatalog>,
 }
 
 /// A bar for the manifests that are read, and what moves it.
@@ -185,7 +196,6 @@ async fn in_points(
     arguments: &HistoryArgs,
     text: &str,
     key: PointKey,
-    wanted: &Wanted,
     context: &Context,
 ) -> Result<Searched> {
     let (fleet, keys) = (Fleet::connect(context)?, [key]);
@@ -196,15 +206,28 @@ async fn in_points(
     let past = fleet.past(&cluster, None, &keys, context).await?;
     let (reader, (bar, listener)) = (past.reader(&keys), counting(context));
     let read = async {
-        let (timeline, unread) =
-            history::timeline(&reader, &past.points, (wanted, None), &listener).await?;
+        let search = async |kinds: &Arc<KindCatalog>| {
+            let wanted = arguments.items.called(text, kinds);
+            history::timeline(&reader, &past.points, (&wanted, None), &listener).await
+        };
+        let mut kinds = Arc::new(KindCatalog::default());
+        Arc::make_mut(&mut kinds).add_backup(&past.opened).await?;
+        let (mut timeline, mut unread) = search(&kinds).await?;
+        // The name may belong to a kind that only older backups have.
+        if !kinds.is_empty() && (timeline.stretches().is_empty() || text.contains(',')) {
+            let newest = kinds.clone();
+            Arc::make_mut(&mut kinds).add_history(&reader, &past.points).await?;
+            if kinds != newest {
+                (timeline, unread) = search(&kinds).await?;
+            }
+        }
         let told = lines(&timeline, |_| &reader, &arguments.lines).await?;
-        Ok::<_, CliError>((timeline, told, unread))
+        Ok::<_, CliError>((timeline, told, unread, kinds))
     };
     let read = read.await;
     bar.finish_and_clear();
     past.opened.store().end().await;
-    let (timeline, told, mut unread) = read?;
+    let (timeline, told, mut unread, kinds) = read?;
     let removed = fleet.take_removed(&cluster, &mut unread).await?.into_iter();
     let removed = removed.map(|sequence| (sequence, "it was removed meanwhile".to_owned()));
     let view = |(sequence, reason)| UnreadView { point: format!("{cluster}@{sequence}"), reason };
@@ -212,7 +235,7 @@ async fn in_points(
     let is_unknown = timeline.steps.is_empty();
     let items = &past.opened.manifest().items;
     let alike = is_unknown.then(|| history::nearest(text, items)).flatten().map(path_of);
-    Ok(Searched { cluster, files: Vec::new(), timeline, told, unread, alike })
+    Ok(Searched { cluster, files: Vec::new(), timeline, told, unread, alike, kinds })
 }
 
 async fn only_cluster(fleet: &Fleet) -> Result<String> {
@@ -226,7 +249,6 @@ async fn in_files(
     arguments: &HistoryArgs,
     text: &str,
     key: &PointKey,
-    wanted: &Wanted,
     context: &Context,
 ) -> Result<Searched> {
     let mut all: Vec<(PathBuf, OpenedPoint)> = Vec::new();
@@ -258,33 +280,42 @@ async fn in_files(
     all.sort_by_key(|(_, opened)| std::cmp::Reverse(opened.info().sequence));
     all.dedup_by_key(|(_, opened)| opened.info().sequence);
     let (files, points): (Vec<PathBuf>, Vec<OpenedPoint>) = all.into_iter().unzip();
-    let mut timeline = Timeline::new(wanted.clone());
+    let mut kinds = KindCatalog::default();
+    for point in &points {
+        kinds.add_backup(point).await?;
+    }
+    let kinds = Arc::new(kinds);
+    let mut timeline = Timeline::new(arguments.items.called(text, &kinds));
     points.iter().for_each(|point| timeline.add_older(Seen::of(point, &history::everything())));
     let readers: Vec<Reader<'_>> = points.iter().map(Reader::of).collect();
     let told = lines(&timeline, |place| &readers[place], &arguments.lines).await?;
-    Ok(Searched { cluster: first.cluster_name, files, timeline, told, unread, alike })
+    Ok(Searched { cluster: first.cluster_name, files, timeline, told, unread, alike, kinds })
 }
 
 /// A pattern that matches this item and nothing beside it.
 pub(super) fn pattern(item: &Item, info: &PointInfo) -> String {
-    let path = String::from_utf8_lossy(&item.key.path);
+    let path = &item.key.path;
     let is_file = targets::home_of(item, false).is_none();
     let mut pattern = String::new();
     if is_file && info.proofs.len() > 1 {
         pattern.push_str(&format!("/{}", item.key.source));
     }
     // A name alone is looked for at any depth.
-    if is_file || !path.contains('/') {
+    if is_file || !path.contains(&b'/') {
         pattern.push('/');
     }
-    for c in path.chars() {
-        match c {
-            '*' | '?' | '[' | ']' | '{' | '}' | '\\' => pattern.extend(['\\', c]),
-            char::REPLACEMENT_CHARACTER => pattern.push('*'),
-            c => pattern.push(c),
+    for chunk in path.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\') {
+                pattern.push('\\');
+            }
+            pattern.push(c);
         }
+        // `?` matches one byte.
+        pattern.extend(chunk.invalid().iter().map(|_| '?'));
     }
-    pattern
+    // Patterns accept control characters in the form in which they are printed.
+    plain(&pattern)
 }
 
 /// What the states of items are put together from.

@@ -54,6 +54,8 @@ pub(crate) struct Lost<'a> {
     pub(crate) is_file: bool,
     /// Whether labels were asked for, which are known only of what is opened.
     pub(crate) is_by_label: bool,
+    /// The `--kind` values that name no kind in this backup.
+    pub(crate) unknown_kinds: Vec<String>,
 }
 
 impl Lost<'_> {
@@ -108,6 +110,15 @@ impl Lost<'_> {
                     error.message()
                 );
                 return CliError::new(error.code(), words);
+            }
+            if let Some(kind) = self.unknown_kinds.first() {
+                let message =
+                    format!("--kind {}: this backup has no kind with that name", plain(kind));
+                return CliError::new(error.code(), message).with_remedy(format!(
+                    "check the spelling with `kubectl api-resources`; if its CRD was deleted, `strongroom backup \
+                     history {} --cluster {cluster}` searches older backups",
+                    quoted(&plain(kind))
+                ));
             }
             let others = match (history.unread.len(), history.seen.len()) {
                 (0, _) => format!("no other recovery point of {cluster} has it either"),

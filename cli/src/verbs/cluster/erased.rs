@@ -170,6 +170,9 @@ pub(super) async fn run(arguments: &ErasedArgs, context: &Context) -> Result<()>
             cluster_id,
         });
     }
+    if let Some(name) = arguments.name.as_ref().filter(|_| all.is_empty()) {
+        context.screen.warn(&format!("no erased cluster is named {name:?}"));
+    }
     context.screen.show(&all, |all| {
         if all.is_empty() {
             return "no keys were erased\n".to_owned();

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use agent::OpenedPoint;
 use agent::kubernetes::restore::Cluster;
-use agent::kubernetes::{Connection, ObjectFilter, is_category};
-use agent::restore::{Filter, Target};
+use agent::kubernetes::{Connection, KindCatalog, ObjectFilter, is_category};
+use agent::restore::{Choice, Filter, Target};
 use bundle::{Item, ItemKind};
 use clap::Args;
 use proto_types::check_cluster_name;
@@ -72,6 +73,28 @@ impl KubernetesArgs {
 
     /// Which objects are restored, by what they are.
     pub(super) fn filter(&self) -> Result<Option<Arc<dyn Filter>>> {
+        self.filter_with(KindCatalog::default())
+    }
+
+    /// Lets `--kind`, `--include` and `--exclude` use the names of the kinds in this backup.
+    pub(super) async fn resolve_kinds(
+        &self,
+        choice: &mut Choice,
+        point: &OpenedPoint,
+    ) -> Result<()> {
+        if self.kind.is_empty() && choice.include.is_empty() && choice.exclude.is_empty() {
+            return Ok(());
+        }
+        let mut catalog = KindCatalog::default();
+        catalog.add_backup(point).await?;
+        if !catalog.is_empty() {
+            choice.add_aliases(point.manifest(), |glob| catalog.aliases(glob));
+            choice.filter = self.filter_with(catalog)?;
+        }
+        Ok(())
+    }
+
+    fn filter_with(&self, catalog: KindCatalog) -> Result<Option<Arc<dyn Filter>>> {
         if let Some(kind) = self.kind.iter().find(|kind| is_category(kind)) {
             return Err(CliError::usage(format!(
                 "--kind {kind}: that is no kind, and what kubectl means by `all` has no Secrets, ConfigMaps or volumes"
@@ -83,7 +106,7 @@ impl KubernetesArgs {
         }
         let labels = crate::label_choice::read("--label", &self.label)?;
         let (kinds, namespaces) = (self.kind.clone(), self.namespace.clone());
-        let filter = ObjectFilter { kinds, namespaces, labels };
+        let filter = ObjectFilter { kinds, namespaces, labels, catalog };
         Ok((!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn Filter>))
     }
 }

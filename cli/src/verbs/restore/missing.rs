@@ -25,12 +25,27 @@ use crate::when;
 const LINKS_TOLD_MAX: usize = 5;
 
 /// Tells what was asked for and is not in the point, beside what is.
-pub(super) fn unmet(opened: &OpenedPoint, choice: &Choice, screen: &Screen) -> Vec<String> {
-    let unmet = choice.unmet(opened.manifest());
-    for option in &unmet {
-        screen.warn(&format!("nothing in the point matches {}", plain(option)));
+pub(super) async fn unmet(
+    opened: &OpenedPoint,
+    choice: &Choice,
+    plan: &Plan<'_>,
+    screen: &Screen,
+) -> Result<Vec<String>> {
+    let mut unmet = choice.unmet(opened).await?;
+    // The keys inside a Vault or Consul snapshot are not always listed in the manifest.
+    for (pattern, glob) in choice.include.each().zip(choice.include.globs()) {
+        let flag = format!("--include {glob}");
+        let mut planned = plan.parts().flat_map(|part| part.planned());
+        if unmet.contains(&flag)
+            && planned.any(|item| !item.is_companion && pattern.matches(item.path))
+        {
+            unmet.retain(|other| *other != flag);
+        }
     }
-    unmet
+    for option in &unmet {
+        screen.warn(&format!("nothing in the backup matches {}", plain(option)));
+    }
+    Ok(unmet)
 }
 
 /// Tells of links that lead nowhere, because what they lead to is in the point and was not chosen.
@@ -70,7 +85,9 @@ pub(super) async fn explained(error: CliError, way: &Way<'_>, opened: &OpenedPoi
     let named = |text: &String| Named::new(text, None, &[]);
     let named: Vec<Named> = arguments.include.iter().map(named).collect();
     let is_asked_for = move |item: &Item| {
-        (named.is_empty() || named.iter().any(|named| named.is(item))) && choice.names(item)
+        let is_named =
+            named.iter().any(|named| named.is(item)) || choice.include.matches(&item.key.path);
+        (named.is_empty() || is_named) && choice.names(item)
     };
     let is_of_several = opened.manifest().proofs.len() > 1;
     let mut items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
@@ -99,6 +116,12 @@ pub(super) async fn explained(error: CliError, way: &Way<'_>, opened: &OpenedPoi
         names: &arguments.include,
         is_file: arguments.from.is_some(),
         is_by_label,
+        unknown_kinds: request
+            .choice
+            .filter
+            .iter()
+            .flat_map(|filter| filter.unknown_kinds())
+            .collect(),
     };
     lost.explain(error, context).await
 }

@@ -30,6 +30,7 @@ fn manifest(items: Vec<Item>, sources: usize) -> Manifest {
         totals: bundle::Totals::of(&items),
         items,
         proofs: (0..sources).map(proof).collect(),
+        metadata: Default::default(),
     }
 }
 

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 use super::vendor::{self, Vendor};
 use super::{AutoRestore, Controller};
-use crate::kubernetes::ObjectName;
+use crate::kubernetes::{KindCatalog, KindName, ObjectName};
 use crate::patterns::Patterns;
 
 #[derive(Deserialize)]
@@ -52,11 +52,23 @@ pub(crate) fn check(
     controllers
 }
 
+/// Parses an object's path, or `TYPE/NAMESPACE/NAME` with the kind spelled as `kubectl` accepts it.
+fn object_name(text: &str) -> Option<ObjectName> {
+    let kinds =
+        [("apps", "Deployment"), ("apps", "StatefulSet"), ("", "Secret"), ("", "ConfigMap")];
+    let mut kinds = kinds.into_iter().map(|(group, kind)| KindName::new(group, kind));
+    let (spelled, rest) = text.split_at(text.rmatch_indices('/').nth(1)?.0);
+    match kinds.find(|kind| KindCatalog::default().is_called(kind, spelled)) {
+        Some(kind) => ObjectName::parse(format!("{kind}{rest}").as_bytes()),
+        None => ObjectName::parse(text.as_bytes()),
+    }
+}
+
 fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Controller> {
     let mut problem = |key: &str, words: String| {
         problems.push(format!("sources.controllers.{key}: {words}"));
     };
-    let workload = ObjectName::parse(raw.workload.as_bytes()).filter(|name| {
+    let workload = object_name(&raw.workload).filter(|name| {
         name.namespace.is_some()
             && (name.kind.is("apps", "Deployment") || name.kind.is("apps", "StatefulSet"))
     });
@@ -91,7 +103,7 @@ fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Controlle
     }
     let mut object = |key: &str, given: Option<String>, known: String| {
         let text = given.unwrap_or(known);
-        let name = ObjectName::parse(text.as_bytes());
+        let name = object_name(&text);
         if name.is_none() && !text.is_empty() {
             problem(key, format!("{text:?}: write it as core/Secret/NAMESPACE/NAME"));
         }

@@ -157,6 +157,7 @@ mod tests {
             totals: Totals::of(&items),
             items,
             proofs: vec![Proof { source: "kubernetes".to_owned(), state }],
+            metadata: Default::default(),
         }
     }
 

@@ -170,8 +170,15 @@ async fn read_back(
             let items: Vec<Item> = items.iter().cloned().collect();
             let (sequence, key_bundle, totals) =
                 (info.sequence, info.key_bundle, Totals::of(&items));
-            let manifest =
-                Manifest { sequence, key_bundle, form: Form::Full, totals, items, proofs };
+            let manifest = Manifest {
+                sequence,
+                key_bundle,
+                form: Form::Full,
+                totals,
+                items,
+                proofs,
+                metadata: Default::default(),
+            };
             if let Some(objects) = record.earlier(&manifest) {
                 flow = search.see(sequence, info.committed_ms.as_millis(), objects);
             }

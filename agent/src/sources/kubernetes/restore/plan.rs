@@ -132,6 +132,9 @@ pub(super) async fn plan(
     let is_other = check_cluster(point, options, &api, &chosen).await?;
     let moves = Moves::find(&api, &options.namespaces, is_other).await?;
     let mut objects = read(point, options, chosen, &moves, is_other).await?;
+    if objects.iter().all(|object| object.for_others) {
+        return Err(KubeError::NothingMatches);
+    }
     moves.check(point, &objects)?;
     let volumes = volumes::needed(point, options, &objects);
     objects.extend(read(point, options, volumes, &moves, is_other).await?);
@@ -141,9 +144,6 @@ pub(super) async fn plan(
     objects.extend(read(point, options, needed, &moves, is_other).await?);
     objects.sort_by(|a, b| (&a.name, a.for_others).cmp(&(&b.name, b.for_others)));
     objects.dedup_by(|later, first| later.for_others && later.name == first.name);
-    if objects.is_empty() {
-        return Err(KubeError::NothingMatches);
-    }
     if let Some(pair) = objects.windows(2).find(|pair| pair[0].name == pair[1].name) {
         return Err(KubeError::Collision { path: pair[0].path.clone() });
     }

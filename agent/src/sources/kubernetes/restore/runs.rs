@@ -31,7 +31,7 @@ impl PlannedObject {
     pub(super) fn is_asked_for(&self, include: &Patterns) -> bool {
         let path = self.kept_as();
         let Some(name) = ObjectName::parse(path.as_bytes()) else { return false };
-        include.globs().iter().any(|glob| {
+        include.expanded().any(|glob| {
             let is_its_name = glob.rsplit('/').next() == Some(name.name.as_str());
             (is_its_name || names(glob, &name.kind))
                 && Patterns::new(&[glob]).is_ok_and(|one| one.matches(path.as_bytes()))

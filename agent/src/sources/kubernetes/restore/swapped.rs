@@ -21,7 +21,7 @@ impl PlannedObject {
 
 /// Leaves it as it is where there may be such pods, unless it is asked for by its name.
 pub(super) async fn leave_out(api: &Api, objects: &mut [PlannedObject], include: &Patterns) {
-    if include.globs().iter().any(|glob| glob.ends_with(NEUVECTOR_STORE_SECRET)) {
+    if include.expanded().any(|glob| glob.ends_with(NEUVECTOR_STORE_SECRET)) {
         return;
     }
     for object in objects.iter_mut().filter(|object| object.is_swapped()) {
