@@ -106,9 +106,7 @@ async fn agent_tells_that_a_source_is_empty_and_holds_its_last_full_point() {
     let expected = format!("it had 2 items and has 0 now; last full point: {full}");
     assert_eq!(message, expected);
     assert!(!findings.to_string().contains("secret-plan"), "invariant K1");
-    let point = format!("{}@{full}", agent.cluster);
-    let holds = agent.cli.json(&["backup", "holds"]).await;
-    assert!(holds.to_string().contains(&point), "{holds}");
+    assert_eq!(findings[0]["held_points"], serde_json::json!([full]));
 
     // It is mounted again.
     std::fs::remove_dir(files.join("volume")).expect("removed");

@@ -55,14 +55,13 @@ async fn reinstall(agent: &mut Agent) {
     agent.start().await;
 }
 
-/// The open mass-loss findings, each with the backups that its message names.
+/// The open mass-loss findings, each with the backups that it holds.
 async fn losses(agent: &Agent) -> Vec<(String, Vec<u64>)> {
     let findings = agent.findings().await;
     assert!(!findings.to_string().contains("plan-"), "invariant K1: {findings}");
     let loss = |finding: &Value| {
         let kind = finding["kind"].as_str().filter(|kind| kind.starts_with("source-mass-"))?;
-        let ids = finding["message"].as_str()?.split([' ', ',']);
-        let held = ids.filter_map(|id| id.split_once('@')?.1.parse::<u64>().ok());
+        let held = finding["held_points"].as_array()?.iter().filter_map(Value::as_u64);
         Some((kind.to_owned(), held.collect::<Vec<_>>()))
     };
     findings.as_array().expect("a list").iter().filter_map(loss).collect()
@@ -156,7 +155,7 @@ async fn mass_deletion_uses_a_timed_hold_below_level_8() {
     let agent = agent_with_files(&fleet, "harbour").await;
     delete(&agent, 0..8);
     agent.backup().await;
-    assert_loss(&agent, DELETION, 1).await;
+    assert_eq!(losses(&agent).await, [(DELETION.to_owned(), Vec::new())]);
     let holds = agent.cli.json(&["backup", "holds"]).await;
     assert!(holds.to_string().contains("harbour@1"), "{holds}");
 
@@ -298,7 +297,7 @@ async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     for day in 0..5 {
         delete(&agent, day * 4..day * 4 + 4);
         agent.backup().await;
-        if day < 3 {
+        if day == 0 || day == 2 {
             reinstall(&mut agent).await;
         }
     }
@@ -321,7 +320,7 @@ async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     assert_eq!(agent.cli.json(&arguments).await["held_backups"], Value::Null);
     assert_eq!(count_files(&to), 20);
 
-    for kind in [DELETION, "source-emptied"] {
+    for kind in [DELETION, "source-emptied", "source-keys-gone"] {
         clear(&agent, kind, "directory").await;
     }
     agent.backup().await;

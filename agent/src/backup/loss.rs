@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::BackupError;
 use super::engine::Engine;
 use super::previous::{Head, Previous};
-use crate::sources::loss::{Comparison, Damage, FILE_RULES, compare};
+use crate::sources::loss::{Comparison, Damage, FILE_RULES, HEAD_BYTES, compare};
 use crate::sources::{Kind, SourceConfig};
 use diff::Sample;
 use ledger::{SourceLedger, Step};
@@ -309,9 +309,9 @@ async fn compare_sample(
     [before, after]: &[BackupReader<'_>; 2],
     sample: &Sample<'_>,
 ) -> Result<Option<Damage>, BackupError> {
-    let (length, compare): (usize, fn(&[u8], &[u8]) -> _) = match sample.comparison {
+    let (length, compare) = match sample.comparison {
         Comparison::Document(compare) => (DOCUMENT_BYTES_MAX, compare),
-        _ => (crate::sources::loss::HEAD_BYTES, compare),
+        _ => (HEAD_BYTES, compare as fn(&[u8], &[u8]) -> _),
     };
     let contents =
         futures::try_join!(before.content(sample.old, length), after.content(sample.new, length));

@@ -33,13 +33,16 @@ const SIGNATURES: [&[u8]; 17] = [
     b"\xfe\xed\xfe\xed",
 ];
 
+/// Groups of items, each with its name.
+pub(crate) type Groups = Vec<(Vec<u8>, GroupScope)>;
+
 /// How loss detection treats the items of one kind of source.
 #[derive(Debug)]
 pub(crate) struct LossRules {
     /// How two versions of an item are compared; `None` if the item does not count.
     pub(crate) comparison: fn(&Item) -> Option<Comparison>,
     /// The groups that a path belongs to, besides the whole source.
-    pub(crate) groups: fn(&[u8]) -> Vec<(Vec<u8>, GroupScope)>,
+    pub(crate) groups: fn(&[u8]) -> Groups,
     /// Whether the source is one stream, so that lost records show only in its size.
     pub(crate) is_stream: bool,
 }
@@ -169,11 +172,7 @@ fn is_unrelated(old: &[u8], new: &[u8]) -> bool {
 }
 
 /// The first directory of a path below `prefix`, as a group.
-pub(crate) fn top_folder(
-    path: &[u8],
-    prefix: &str,
-    scope: GroupScope,
-) -> Vec<(Vec<u8>, GroupScope)> {
+pub(crate) fn top_folder(path: &[u8], prefix: &str, scope: GroupScope) -> Groups {
     let path = path.strip_prefix(prefix.as_bytes()).unwrap_or_default();
     let end = path.iter().position(|byte| *byte == b'/');
     end.map(|end| (path[..end].to_vec(), scope)).into_iter().collect()

@@ -7,7 +7,7 @@ use bundle::{Item, ItemKind};
 use serde::Deserialize;
 
 use super::name::ObjectName;
-use crate::sources::loss::{Comparison, Damage, GroupScope, LossRules, compare};
+use crate::sources::loss::{Comparison, Damage, GroupScope, Groups, LossRules, compare};
 
 pub(super) const RULES: LossRules = LossRules { comparison, groups, is_stream: false };
 
@@ -52,7 +52,7 @@ fn comparison(item: &Item) -> Option<Comparison> {
 }
 
 /// The object's kind, its namespace, and its kind within that namespace.
-fn groups(path: &[u8]) -> Vec<(Vec<u8>, GroupScope)> {
+fn groups(path: &[u8]) -> Groups {
     let Some(ObjectName { kind, namespace, name }) = ObjectName::parse(path) else {
         return Vec::new();
     };
