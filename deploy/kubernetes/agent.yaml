@@ -1,5 +1,5 @@
 # A strongroom agent in the cluster that it backs up. Say which image, cluster and coordinators at the
-# three lines marked CHANGE; docs/kubernetes.md, "In the cluster", has the commands. Its account and
+# three lines marked CHANGE; docs/kubernetes.md, "Run the agent as a pod", has the commands. Its account and
 # rights are what `strongroom agent rbac` prints.
 apiVersion: v1
 kind: Namespace
