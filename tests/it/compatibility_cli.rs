@@ -22,6 +22,8 @@ const CORRECTED: &[(&str, &str, i32, &str)] = &[
     ("47aa29c", "snapshot inspect two.srx", 2, "a file of another kind is not damaged"),
     ("47aa29c", "restore --cluster harbour --at 2001-01-01 ", 5, "a date is now a valid time"),
     ("47aa29c", "backup export harbour ", 0, "a cluster name now selects its newest backup"),
+    ("47aa29c", "restore --cluster hollow ", 5, "restoring an empty backup reported success"),
+    ("06320ed", "restore --cluster hollow ", 5, "restoring an empty backup reported success"),
 ];
 
 /// The result of one line of the script.
