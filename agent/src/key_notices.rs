@@ -21,7 +21,7 @@ pub(crate) enum Notice {
     Replaced,
     /// Somebody put another store secret there.
     ByHand,
-    /// The KEK that opens the newest point is unknown, or its files are lost.
+    /// The KEK that opens the newest point is unknown.
     LineageBegun,
     /// The signing key was lost, and found in a key bundle.
     SigningKeyFound,
@@ -78,8 +78,8 @@ impl Notice {
                  now on"
             }
             Self::LineageBegun => {
-                "the agent cannot open the points before: their KEK is unknown to it, or the fleet \
-                 came back without their files; it began a new lineage with a full backup; older points open \
+                "the agent cannot open the points before: their KEK is unknown to it; \
+                 it began a new lineage with a full backup; older points open \
                  with a copy of the old KEK or with the recovery key only"
             }
             Self::SigningKeyFound => {

@@ -9,6 +9,7 @@ mod books;
 mod bucket;
 mod bucket_scrub;
 mod carried;
+mod catalog;
 mod claim;
 mod durable;
 mod erase;
@@ -129,6 +130,8 @@ struct Inner {
     verified: Mutex<HashMap<BundleId, u64>>,
     /// The same of objects, by generation.
     verified_objects: Mutex<HashMap<(BundleId, LogIndex), u64>>,
+    /// Cloned by every snapshot that is being saved: no pruned object is deleted meanwhile.
+    saving_snapshot: Arc<()>,
     /// Wakes the housekeeping.
     wake: Notify,
     /// Why this node must end, once a durable path has failed (invariant R3).
@@ -209,6 +212,7 @@ impl Keeper {
                 received: Notify::new(),
                 verified: Mutex::default(),
                 verified_objects: Mutex::default(),
+                saving_snapshot: Arc::default(),
                 wake: Notify::new(),
                 fatal: watch::Sender::new(None),
             }),

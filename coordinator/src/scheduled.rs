@@ -60,14 +60,17 @@ pub(crate) async fn run(shared: &Shared) {
     }
 }
 
-/// Saves one out of turn where the last good one is gone. One that failed is tried again by itself.
+/// Saves an extra snapshot if the last good one is gone, or needs a recovery key that has been
+/// rotated since. A failed one is retried by the schedule.
 async fn replace_lost(shared: &Shared, watch: &mut Watch) -> Result<(), ApiError> {
     let state = shared.raft.local().state;
     let (Some(config), Some(good)) = (&shared.config.snapshots, state.last_good_snapshot()) else {
         return Ok(());
     };
+    let is_outdated = state.former_recovery_keys().any(|former| former.since > good.due)
+        && !state.time_is_frozen();
     if state.last_snapshot().is_some_and(SnapshotRow::is_good)
-        && watch.finds_lost(shared, config, good).await
+        && (is_outdated || watch.finds_lost(shared, config, good).await)
     {
         save(shared, config, shared.raft.log_time_now().await).await?;
     }
@@ -170,6 +173,7 @@ fn is_owed(config: &Config, state: &State, now: LogTime) -> bool {
 
 /// Saves one, and records how it ended. An error is only that it could not be recorded.
 async fn save(shared: &Shared, config: &SnapshotsConfig, due: LogTime) -> Result<(), ApiError> {
+    let _protected = shared.keeper.protect_pruned_objects();
     let began = shared.env.clock.elapsed_millis();
     tracing::info!(event = "scheduled_snapshot_began", due = due.as_millis(), "snapshot begins");
     let mut tries = 1;

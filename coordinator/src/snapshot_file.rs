@@ -5,6 +5,7 @@
 mod anew;
 mod audit;
 mod broken;
+mod catalog;
 mod frames;
 mod guard;
 mod partial;
@@ -22,6 +23,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use audit::entry_name as audit_entry_name;
 pub use audit::{AuditFound, audit_entries};
+pub use catalog::SnapshotCatalog;
+pub use coordinator_core::RecoveredCluster;
 pub use partial::{Damage, Usable, salvage, whole_entries};
 pub use proving::{Proof, ProvingWriter, Written};
 pub(crate) use reader::Hashing;

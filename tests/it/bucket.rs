@@ -85,10 +85,11 @@ pub(crate) fn objects(s3: &S3) -> Vec<String> {
     lasting(s3).into_iter().filter(|name| name != MARKER).collect()
 }
 
-/// All but the signs that coordinators leave for each other.
+/// All but the catalog, and the signs that coordinators leave for each other.
 fn lasting(s3: &S3) -> Vec<String> {
     let all = s3.objects("bundles").into_iter();
-    all.filter(|name| !name.starts_with("bundles/signs/")).collect()
+    all.filter(|name| !name.starts_with("bundles/signs/") && !name.starts_with("bundles/catalog/"))
+        .collect()
 }
 
 #[test]

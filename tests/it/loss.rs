@@ -126,7 +126,6 @@ async fn operations_the_bucket_alone_brings_the_fleet_back() {
     make_source(&source);
     let agent = enrolled(&fleet, &source).await;
     assert_eq!(agent.backup().await["sequence"], 1);
-    let expected = Tree::read(&source);
     let points = fleet.json(0, &["backup", "list"]).await;
     let committed = points[0]["log_index"].as_u64().expect("an index");
     until_so("a snapshot has the point", async || {
@@ -134,9 +133,17 @@ async fn operations_the_bucket_alone_brings_the_fleet_back() {
         status["last_good"]["log_index"].as_u64().is_some_and(|index| index > committed)
     })
     .await;
+    // The newest backup is in no snapshot.
+    let snapshot_names = s3.objects("snapshots");
+    std::fs::write(source.join("app.yaml"), "replicas: 5\n").expect("written");
+    assert_eq!(agent.backup().await["sequence"], 2);
+    let expected = Tree::read(&source);
     drop(agent);
     fleet.hosts[0].kill();
     std::fs::remove_dir_all(fleet.hosts[0].directory()).expect("the host is gone");
+    for name in s3.objects("snapshots").iter().filter(|name| !snapshot_names.contains(name)) {
+        s3.remove(name);
+    }
 
     let mut page = Runbook::for_new_hosts(&fleet.directory().join("runbook"), "bucket-left.md");
     let (port, host) = (Port::reserve(), fleet.directory().join("new"));
@@ -155,7 +162,7 @@ async fn operations_the_bucket_alone_brings_the_fleet_back() {
     assert!(fetched.contains("fetched fleet-") && fetched.contains("good"), "{fetched}");
     page.run_in(&host, &variables).await;
     let restored = page.run_in(&host, &variables).await;
-    assert!(restored.contains("all there") && restored.contains("harbour@1"), "{restored}");
+    assert!(restored.contains("all there") && restored.contains("harbour@2"), "{restored}");
     page.run_in(&host, &variables).await;
     let moved = page.run_in(&host, &variables).await;
     assert!(moved.contains("bucket"), "{moved}");
@@ -163,7 +170,7 @@ async fn operations_the_bucket_alone_brings_the_fleet_back() {
 
     let out = fleet.directory().join("restored");
     let operator = Runbook::coordinator_of(&host).join("operator");
-    let arguments = ["--operator-dir", text(&operator), "restore", "--point", "harbour@1"];
+    let arguments = ["--operator-dir", text(&operator), "restore", "--cluster", "harbour"];
     let key = fleet.directory().join("keys/recovery.key");
     let to = ["--to", text(&out), "--recovery-key", text(&key)];
     Cli::alone().run(&[&arguments[..], &to].concat()).await.success().json();

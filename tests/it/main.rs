@@ -12,6 +12,7 @@ mod bucket;
 mod bucket_apart;
 mod bucket_listing;
 mod bucket_providers;
+mod bucket_recovery;
 mod bundles;
 mod canary;
 mod changes;

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bundle::{Expect, FormerRecovery, OpenError, RecoveryPublic};
 use bytes::Bytes;
 use proto::v1;
+use proto::v1::catalog_client::CatalogClient;
 use proto::v1::keys_client::KeysClient;
 use proto_types::{BundleId, BundleKind, Code, FleetId, LineageStatement, SigningPublicKey};
 
@@ -58,8 +59,13 @@ impl Engine {
         } else if point.lineage == lineage {
             match self.open_previous(point).await {
                 Ok(previous) => return Ok(Some(previous)),
-                Err(error) if is_wrong_kek(&error) || is_absent(&error, point) => {
-                    self.begin_lineage().await?;
+                Err(error) if is_wrong_kek(&error) => self.begin_lineage().await?,
+                // Missing files are reported as `bundles-absent`. They are no loss of keys.
+                Err(error) if is_absent(&error, point) => {
+                    match self.opens_newest_intact_backup().await? {
+                        true => self.register_lineage().await?,
+                        false => self.begin_lineage().await?,
+                    }
                 }
                 Err(error) => return Err(error),
             }
@@ -109,8 +115,38 @@ impl Engine {
         Ok(())
     }
 
-    /// Tells the fleet that this cluster's keys begin anew.
+    /// Whether the cluster key decrypts the newest backup that has all its bundles, if there is one.
+    async fn opens_newest_intact_backup(&self) -> Result<bool, BackupError> {
+        let session = self.session.as_ref().ok_or(BackupError::Lost)?;
+        let cluster_name = self.config.cluster.clone();
+        let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
+        let head = loop {
+            let listing = self.client.call("looking for an intact backup", |channel| {
+                let request = request.clone();
+                async move { CatalogClient::new(channel).list_points(request).await }
+            });
+            let page = listing.await?;
+            if let Some(point) = page.points.iter().find(|point| point.absent_bundles == 0) {
+                break Head::from_wire(point)?;
+            }
+            if page.next_page_token.is_empty() {
+                return Ok(true);
+            }
+            request.page_token = page.next_page_token;
+        };
+        let wraps = self.shelf(session).sealed(&head, head.wraps, BundleKind::Wraps).await?;
+        let expect = Expect::of(session.fleet, session.cluster).with_id(head.wraps);
+        Ok(self.home.store_secret().open_wraps(&wraps, &expect).is_ok())
+    }
+
+    /// Begins a new lineage after a loss of keys, and raises a finding for it.
     async fn begin_lineage(&mut self) -> Result<(), BackupError> {
+        self.home.add_notice(Notice::LineageBegun)?;
+        self.register_lineage().await
+    }
+
+    /// Registers the cluster's next lineage with the coordinators.
+    async fn register_lineage(&mut self) -> Result<(), BackupError> {
         let session = self.session.as_ref().ok_or(BackupError::Lost)?;
         let key = self.home.signing_key();
         let statement = LineageStatement {
@@ -119,7 +155,6 @@ impl Engine {
             lineage: session.lineage + 1,
             signing_key: key.public(),
         };
-        self.home.add_notice(Notice::LineageBegun)?;
         let request = v1::BeginLineageRequest {
             write_id: Some(self.client.next_write_id()),
             epoch: session.epoch.get(),

@@ -2,6 +2,7 @@
 //! exported file, to every target that is named. The plan is made and shown before anything is touched
 //! (invariant P1).
 
+mod absent;
 mod consul;
 mod held;
 mod kubernetes;
@@ -230,7 +231,12 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
         Err(error) => Err(error),
     };
     store.end().await;
-    done
+    match done {
+        Err(error) if arguments.from.is_none() => {
+            Err(absent::explain(error, store.point(), context).await)
+        }
+        done => done,
+    }
 }
 
 /// What a restore is done with, from its arguments to its end.

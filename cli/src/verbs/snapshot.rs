@@ -1,6 +1,7 @@
 //! `strongroom snapshot`: the coordinators' whole state in one file, from a leader that was
 //! confirmed before and after (invariant S1).
 
+mod catalog;
 mod damage;
 mod earlier;
 mod fetch;

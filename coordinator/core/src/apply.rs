@@ -89,6 +89,7 @@ fn execute(
         Command::AnnounceObject(command) => bucket::announce(state, command),
         Command::RecordObjects(command) => bucket::record(state, command),
         Command::RecordSnapshot(command) => snapshots::record(state, context, command),
+        Command::RecordManualSnapshot(index) => snapshots::record_manual(state, context, *index),
         Command::SetAuthority(command) => authority::set(state, context, command),
         Command::CreateJoinToken(command) => joining::create(state, context, command),
         Command::RedeemJoinToken(command) => joining::redeem(state, context, command),

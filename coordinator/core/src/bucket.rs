@@ -85,7 +85,7 @@ fn settle(state: &mut State, context: &Context<'_>) -> Result<(), Refusal> {
                     None if !state.home.settled => copies,
                     None => continue,
                 };
-                state.objects.insert((generation, *id), ObjectRow { bytes, lease: None });
+                state.objects.insert((generation, *id), ObjectRow::unneeded(bytes));
             }
         }
     }
@@ -105,7 +105,7 @@ pub(crate) fn announce(state: &mut State, command: &AnnounceObject) -> Result<Ou
         }
         let have = state.objects_of(generation).count() + 1;
         within(Limit::Objects, have, OBJECTS_PER_UPLOAD_MAX)?;
-        let row = ObjectRow { bytes: command.bytes, lease: Some(command.lease) };
+        let row = ObjectRow { bytes: command.bytes, lease: Some(command.lease), pruned: None };
         state.objects.insert(key, row);
     }
     Ok(Outcome::ObjectAnnounced { generation })
@@ -166,7 +166,7 @@ pub(crate) fn keep<'a>(
 pub(crate) fn abandon(state: &mut State, generation: LogIndex) {
     let left: Vec<_> = state.objects_of(generation).map(|(key, row)| (*key, row.bytes)).collect();
     for (key, bytes) in left {
-        state.objects.insert(key, ObjectRow { bytes, lease: None });
+        state.objects.insert(key, ObjectRow::unneeded(bytes));
     }
 }
 
@@ -256,10 +256,18 @@ impl State {
         self.home.to == BundleHome::Disks || row.object.is_none()
     }
 
-    /// Objects that nobody needs any more, whose uploads are over: to be deleted.
+    /// Objects that no backup, upload or protected snapshot needs: they are to be deleted.
     pub fn objects_to_delete(&self) -> impl Iterator<Item = (LogIndex, BundleId)> {
-        let over = self.objects.iter().filter(|(_, row)| row.lease.is_none());
+        let over = self.objects.iter().filter(|((generation, _), row)| {
+            row.lease.is_none() && !self.is_kept_for_snapshot(*generation, row)
+        });
         over.map(|((generation, bundle), _)| (*generation, *bundle))
+    }
+
+    /// Whether retention released this object, so that a snapshot being saved now may need it.
+    #[must_use]
+    pub fn is_pruned_object(&self, generation: LogIndex, bundle: &BundleId) -> bool {
+        self.objects.get(&(generation, *bundle)).is_some_and(|row| row.pruned.is_some())
     }
 
     /// Whether an object was announced and its upload is not over.

@@ -118,6 +118,8 @@ pub enum Command {
     RecordObjects(RecordObjects),
     /// Records how a scheduled snapshot ended.
     RecordSnapshot(Box<RecordSnapshot>),
+    /// Records that a user saved a snapshot of the state at this log index.
+    RecordManualSnapshot(LogIndex),
     /// Records the fleet's certificate authority, once.
     SetAuthority(SetAuthority),
     /// Makes a one-time token known by which a coordinator may join.
@@ -200,6 +202,7 @@ impl Command {
             Self::AnnounceObject(_) => "announce_object",
             Self::RecordObjects(_) => "record_objects",
             Self::RecordSnapshot(_) => "record_snapshot",
+            Self::RecordManualSnapshot(_) => "record_manual_snapshot",
             Self::SetAuthority(_) => "set_authority",
             Self::CreateJoinToken(_) => "create_join_token",
             Self::RedeemJoinToken(_) => "redeem_join_token",
@@ -237,6 +240,7 @@ impl Command {
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
+            Self::RecordManualSnapshot(_) => crate::CATALOG_LEVEL,
             Self::CommitPoint(commit) if commit.carries() => Level::new(2),
             Self::Keys(command) if command.is_of_level_3() => Level::new(3),
             Self::HoldPoint(_) => Level::new(3),

@@ -29,6 +29,7 @@ impl State {
             level: self.level.min(FIRST_RELEASE_LEVEL),
             clusters: clusters.collect(),
             sessions: sessions.collect(),
+            manual_snapshot: None,
             ..self.clone()
         };
         // This also excludes policies. Without one no backup was pruned, so each backup still has the

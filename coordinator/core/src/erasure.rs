@@ -65,11 +65,13 @@ pub(crate) fn begin(
     let admitted = state.nodes.values().filter(|node| node.state == NodeState::Admitted);
     let nodes = context.log.voters.all().into_iter().chain(admitted.map(|node| node.id));
     let is_key = |kind| matches!(kind, BundleKind::Key | BundleKind::Wraps);
+    let pruned = state.pruned_objects_of(cluster).into_iter();
     let objects = state
         .bundles
         .iter()
         .filter(|(_, row)| row.facts.cluster == *cluster && is_key(row.facts.kind))
         .filter_map(|(id, row)| Some((row.object?, *id)))
+        .chain(pruned.filter(|(_, pruned)| is_key(pruned.kind)).map(|(key, _)| key))
         .collect();
     let erasure = Erasure {
         cluster: *cluster,

@@ -22,7 +22,7 @@ use crate::state::State;
 use crate::succession::SucceedAuthority;
 use crate::{clusters, erasure, fleet, succession};
 
-pub(crate) use lineage::proofs;
+pub(crate) use lineage::{proofs, set_unapproved_key, unapproved_proofs};
 pub(crate) use rotation::number_of;
 
 /// A share that was not shown for so long counts as lost: 180 days.

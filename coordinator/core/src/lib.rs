@@ -11,6 +11,7 @@ mod apply;
 mod audit;
 mod authority;
 mod bucket;
+mod catalog;
 mod clusters;
 pub mod codec;
 mod command;
@@ -56,6 +57,9 @@ pub use audit::{
     Act, Actor, AuditEntry, AuditHead, AuditLog, ChainError, OperatorRole, Segment, Sender,
     Subject, When,
 };
+pub use catalog::{
+    CATALOG_LEVEL, CatalogMerge, CatalogRecord, RecordExtent, RecordName, RecoveredCluster,
+};
 pub use command::{
     AbandonRestore, AcquireEpoch, AddNode, AddedBundle, AnnounceObject, BeginChange, BeginRestore,
     ChangedContent, ClearFinding, Command, CommitPoint, ConfirmTime, Content, CreateJoinToken,
@@ -91,9 +95,9 @@ pub use retention::{
 };
 pub use rows::{
     Authority, BundleFacts, BundleHome, BundleRow, Change, Cluster, Finding, FindingKey, Fleet,
-    Freeze, Head, Home, Instance, JoinToken, Jump, NodeRow, NodeState, ObjectRow, PointRow, Proof,
-    ProofState, ReadLease, ReadPurpose, Recovery, RecoveryPublicKey, Redeemed, Restore, Scope,
-    Session, SnapshotRow, UploadLease,
+    Freeze, Head, Home, Instance, JoinToken, Jump, ManualSnapshot, NodeRow, NodeState, ObjectRow,
+    PointRow, Proof, ProofState, PrunedObject, ReadLease, ReadPurpose, Recovery, RecoveryPublicKey,
+    Redeemed, Restore, Scope, Session, SnapshotRow, UploadLease,
 };
 pub use state::State;
 pub use succession::{FormerAuthority, SucceedAuthority};

@@ -10,6 +10,7 @@ use imbl::OrdMap;
 use proto_types::{Epoch, LeaseId, LogTime, NodeId, Sequence, Sha256};
 
 use crate::apply::Context;
+use crate::catalog::CATALOG_LEVEL;
 use crate::command::{AbandonRestore, BeginRestore, FinishRestore, RestorePiece};
 use crate::enrolment::PartyId;
 use crate::finding_kinds::{ACT_WAITS, RESTORED};
@@ -257,7 +258,7 @@ fn adopt(
     state.objects = snapshot
         .objects
         .into_iter()
-        .map(|(key, row)| (key, ObjectRow { lease: None, ..row }))
+        .map(|(key, row)| (key, ObjectRow::unneeded(row.bytes)))
         .collect();
     state.keys = snapshot.keys;
     state.last_snapshot = snapshot.last_snapshot;
@@ -285,9 +286,15 @@ fn adopt(
         }
     }
     remove_old_nodes(state, context, snapshot.nodes, gone);
+    let has_newer_backups = state.level >= CATALOG_LEVEL
+        && state.points.values().any(|point| point.committed > snapshot_time);
+    let missing = match has_newer_backups {
+        true => "later backups were recovered from the bucket; other later changes are lost",
+        false => "what was committed after that moment is not here",
+    };
     let message = format!(
         "the fleet was restored from a snapshot of log time {} ms and is generation \
-         {generation}: what was committed after that moment is not here",
+         {generation}: {missing}",
         snapshot_time.as_millis()
     );
     let finding = Topic::new(&RESTORED, Scope::Fleet, generation).raise(message);

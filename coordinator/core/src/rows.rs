@@ -343,6 +343,35 @@ pub struct ObjectRow {
     pub bytes: u64,
     /// The upload that it comes with; `None` when it is to be deleted.
     pub lease: Option<LeaseId>,
+    /// Set if retention released it. Its deletion then waits while a snapshot needs it.
+    pub pruned: Option<PrunedObject>,
+}
+
+impl ObjectRow {
+    /// An object that is to be deleted regardless of snapshots.
+    pub(crate) const fn unneeded(bytes: u64) -> Self {
+        Self { bytes, lease: None, pruned: None }
+    }
+}
+
+/// The origin of an object whose last backup was pruned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PrunedObject {
+    /// The log entry that pruned it.
+    pub index: LogIndex,
+    /// The cluster that it belonged to.
+    pub cluster: ClusterId,
+    /// The kind of bundle.
+    pub kind: BundleKind,
+}
+
+/// A snapshot that a user saved with `snapshot save`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ManualSnapshot {
+    /// The log index of its state.
+    pub index: LogIndex,
+    /// Log time when it was saved.
+    pub saved: LogTime,
 }
 
 /// How a scheduled snapshot ended.

@@ -17,7 +17,8 @@ use crate::keys::KeyBook;
 use crate::retention::Retention;
 use crate::rows::{
     Authority, BundleRow, Change, Cluster, Finding, FindingKey, Fleet, Freeze, Home, JoinToken,
-    NodeRow, ObjectRow, PointRow, ReadLease, Recovery, Restore, Session, SnapshotRow, UploadLease,
+    ManualSnapshot, NodeRow, ObjectRow, PointRow, ReadLease, Recovery, Restore, Session,
+    SnapshotRow, UploadLease,
 };
 use crate::succession::Succession;
 
@@ -47,6 +48,8 @@ pub struct State {
     pub(crate) objects: OrdMap<(LogIndex, BundleId), ObjectRow>,
     pub(crate) last_snapshot: Option<SnapshotRow>,
     pub(crate) last_good_snapshot: Option<SnapshotRow>,
+    /// The newest manual snapshot, until a scheduled one is newer.
+    pub(crate) manual_snapshot: Option<ManualSnapshot>,
     /// `None` in a fleet that has its certificates from elsewhere.
     pub(crate) authority: Option<Arc<Authority>>,
     /// By the SHA-256 of the token's secret.

@@ -2,19 +2,19 @@
 //! every bundle is where it must be, and deletes the objects that the log gave up. And what every
 //! node does: it looks whether it reaches the bucket at all, and what is there (`inventory`).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator_core::finding_kinds::{BUCKET_DIFFERS, BUCKET_UNREACHABLE};
 use coordinator_core::{
-    BundleHome, BundleRow, Command, Outcome, RecordObjects, SetBundleHome, State, Topic, Voters,
+    BundleHome, Command, Outcome, RecordObjects, SetBundleHome, State, Topic, Voters,
 };
 use futures::StreamExt;
 use proto::ApiError;
 use proto_types::{BundleId, Code, FleetId, LogIndex, Severity};
 use storage::bundles::{BundleError, BundleStore};
 
-use super::{Inner, Keeper, inventory, marker, store_error};
-use crate::raft::Published;
+use super::{Inner, Keeper, catalog, inventory, marker, store_error};
 use crate::service::core_request;
 use crate::telemetry;
 
@@ -32,7 +32,12 @@ const LOOK: Duration = Duration::from_secs(30);
 
 /// Keeps the bundles' home until it is dropped. The objects of a trial are those of a fleet that runs.
 pub(crate) async fn keep_home(keeper: &Keeper, is_trial: bool) {
-    tokio::join!(keep_moving(keeper, is_trial), keep_looking(keeper), inventory::keep(keeper));
+    tokio::join!(
+        keep_moving(keeper, is_trial),
+        keep_looking(keeper),
+        inventory::keep(keeper),
+        catalog::keep(keeper, is_trial)
+    );
 }
 
 async fn keep_moving(keeper: &Keeper, is_trial: bool) {
@@ -73,13 +78,21 @@ fn need(state: &State, voters: &Voters) -> Option<Severity> {
 /// Objects that may be deleted: the log gave them up, and what points need of them is on the disks of a
 /// majority, or in the bucket under another name. After a restore one may be the last copy of all.
 fn spare(state: &State, voters: &Voters) -> impl Iterator<Item = (LogIndex, BundleId)> {
-    let is_elsewhere = move |row: &BundleRow| {
-        row.object.is_some() || row.in_log || voters.have_majority(&row.holders)
-    };
-    state.objects_to_delete().filter(move |(_, id)| state.bundle(id).is_none_or(is_elsewhere))
+    state.objects_to_delete().filter(move |(generation, id)| {
+        state.bundle(id).is_none_or(|row| match row.object {
+            Some(current) => current != *generation,
+            None => row.in_log || voters.have_majority(&row.holders),
+        })
+    })
 }
 
 impl Keeper {
+    /// Postpones the deletion of pruned objects until the guard is dropped. It covers a snapshot from
+    /// the time its state is read until the log has recorded it.
+    pub(crate) fn protect_pruned_objects(&self) -> Arc<()> {
+        self.inner.saving_snapshot.clone()
+    }
+
     /// One round of the leader. True when the next one should come soon.
     async fn move_on(&self, is_trial: bool) -> Result<bool, ApiError> {
         let raft = &self.inner.raft;
@@ -92,7 +105,7 @@ impl Keeper {
         // need not.
         let view = raft.applied(raft.read_index().await?).await?;
         // A bucket that is gone must not hold up the move away from it; the look at it tells people.
-        let deleted = if is_trial { Ok(0) } else { self.delete_given_up(&view).await };
+        let deleted = if is_trial { Ok(0) } else { self.delete_given_up().await };
         let deleted = deleted.unwrap_or_else(|error| {
             tracing::debug!(%error, "objects that nobody needs are not deleted yet");
             0
@@ -132,8 +145,14 @@ impl Keeper {
 
     /// Deletes what the log gave up, and records that. First the one, then the other: an object
     /// that is recorded as gone is gone.
-    async fn delete_given_up(&self, view: &Published) -> Result<usize, ApiError> {
-        let batch: Vec<_> = spare(&view.state, &view.durable_on()).take(BATCH).collect();
+    async fn delete_given_up(&self) -> Result<usize, ApiError> {
+        // In this order: a snapshot that has dropped its guard is recorded in the state.
+        let is_saving = Arc::strong_count(&self.inner.saving_snapshot) > 1;
+        let view = self.inner.raft.local();
+        let batch: Vec<_> = spare(&view.state, &view.durable_on())
+            .filter(|(generation, id)| !(is_saving && view.state.is_pruned_object(*generation, id)))
+            .take(BATCH)
+            .collect();
         if batch.is_empty() {
             return Ok(0);
         }

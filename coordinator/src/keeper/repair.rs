@@ -129,7 +129,12 @@ impl Keeper {
                         }
                         Err(error) if error.code() == Code::NoSpace => return Err(error),
                         // Looked for again and told to the fleet, which would wait for it for ever.
-                        Err(error) if error.code() == Code::BundleNotFound => {
+                        Err(error)
+                            if matches!(
+                                error.code(),
+                                Code::BundleNotFound | Code::Damaged | Code::DigestMismatch
+                            ) =>
+                        {
                             last =
                                 self.whole_object(bundle, generation).await.err().or(Some(error));
                         }

@@ -445,6 +445,7 @@ impl BackupService {
         let row = state.cluster(&cluster).ok_or_else(|| super::vanished("cluster"))?;
         let point = state.point(&cluster, sequence).ok_or_else(|| super::vanished("point"))?;
         telemetry::point_committed(cluster, sequence, point.stored_bytes_added);
+        self.0.keeper.write_head_record(&view, cluster).await;
         let generation = state.former_recovery_keys().count();
         Ok(v1::CommitPointResponse {
             point: Some(convert::point_seen(

@@ -109,6 +109,8 @@ impl Shared {
             bytes_in_bucket: bucket_bytes,
             on_disks: bundles - state.not_on_disks(&voters),
             objects_to_delete: state.objects_to_delete().count() as u64,
+            objects_kept_for_snapshots: state.objects_kept_for_snapshots().count() as u64,
+            bytes_kept_for_snapshots: state.objects_kept_for_snapshots().map(|row| row.bytes).sum(),
             bucket: self.keeper.bucket_url().unwrap_or_default(),
             bucket_seen_ms: if in_bucket == 0 {
                 0

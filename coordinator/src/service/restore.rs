@@ -9,19 +9,24 @@ use coordinator_core::{
     Restore as RestoreRow, RestorePiece, limits,
 };
 use futures::stream::FuturesOrdered;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use proto::identity::Role;
 use proto::v1::restore_server::Restore;
 use proto::{ApiError, v1};
-use proto_types::{Code, FleetId, LeaseId, NodeId};
+use proto_types::{Code, FleetId, LeaseId, LogIndex, NodeId};
+use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Shared, convert, core_request, lease_gone};
+use super::{ReceiverStreamOf, Shared, convert, core_request, lease_gone};
 use crate::generation;
-use crate::keeper::Upload;
+use crate::keeper::{Keeper, Upload};
 
 /// Pieces on their way into the log at one time. Raft keeps the order in which they are handed over.
 const PIECES_IN_FLIGHT: usize = 16;
+/// Requests to the bucket at one time.
+const CONCURRENT_READS: usize = 8;
+const CATALOG_PART_BYTES: usize = 1 << 20;
+const HEADERS_MAX: usize = 256;
 
 /// The `Restore` service.
 pub(crate) struct RestoreService(pub(crate) Shared);
@@ -172,6 +177,48 @@ impl RestoreService {
         })
     }
 
+    /// Streams every record of the bucket catalog. Errors of the bucket end the stream.
+    fn read_catalog(&self) -> Result<ReceiverStreamOf<v1::CatalogPart>, ApiError> {
+        let keeper = self.0.keeper.clone();
+        if keeper.bucket_url().is_none() {
+            let text = "the coordinator has no [bucket] section in its config";
+            return Err(ApiError::new(Code::InvalidConfig, text));
+        }
+        let (sender, receiver) = mpsc::channel(1);
+        self.0.env.spawn.task(
+            "read-catalog",
+            Box::pin(async move {
+                if let Err(error) = send_catalog(&keeper, &sender).await {
+                    // The client may be gone.
+                    let _ = sender.send(Err(error.into())).await;
+                }
+            }),
+        );
+        Ok(ReceiverStreamOf::new(receiver))
+    }
+
+    async fn read_object_headers(
+        &self,
+        message: v1::ReadObjectHeadersRequest,
+    ) -> Result<v1::ReadObjectHeadersResponse, ApiError> {
+        if message.objects.len() > HEADERS_MAX {
+            return Err(convert::invalid(format!("objects: at most {HEADERS_MAX} per call")));
+        }
+        let reads = message.objects.into_iter().map(|object| async move {
+            let bundle = convert::bundle_id(&object.bundle_id, "bundle_id")?;
+            let found =
+                self.0.keeper.object_header(bundle, LogIndex::new(object.generation)).await?;
+            Ok::<_, ApiError>(found.map_or_else(v1::ObjectHeader::default, |signed| {
+                v1::ObjectHeader {
+                    header: convert::bytes_of(signed.header_bytes()),
+                    signature: convert::bytes_of(signed.signature()),
+                }
+            }))
+        });
+        let headers = futures::stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
+        Ok(v1::ReadObjectHeadersResponse { headers })
+    }
+
     async fn finish(
         &self,
         message: v1::FinishRestoreRequest,
@@ -201,6 +248,26 @@ impl RestoreService {
     }
 }
 
+async fn send_catalog(
+    keeper: &Keeper,
+    out: &mpsc::Sender<Result<v1::CatalogPart, Status>>,
+) -> Result<(), ApiError> {
+    let names = keeper.list_catalog().await?.into_iter();
+    let reads = names.map(|name| async move { (name, keeper.read_record(name).await) });
+    let mut records = futures::stream::iter(reads).buffered(CONCURRENT_READS);
+    while let Some((name, read)) = records.next().await {
+        let Some(mut rest) = read?.map(Bytes::from) else { continue };
+        // An empty record is sent too, so that it is reported as damaged.
+        for _ in 0..rest.len().div_ceil(CATALOG_PART_BYTES).max(1) {
+            let data = rest.split_to(rest.len().min(CATALOG_PART_BYTES));
+            if out.send(Ok(v1::CatalogPart { name: name.to_string(), data })).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Cuts what has arrived into pieces of a log entry's length; the last one may be shorter.
 fn pieces(rest: &mut BytesMut, is_end: bool) -> VecDeque<Bytes> {
     let mut pieces = VecDeque::new();
@@ -215,6 +282,30 @@ fn pieces(rest: &mut BytesMut, is_end: bool) -> VecDeque<Bytes> {
 
 #[tonic::async_trait]
 impl Restore for RestoreService {
+    type ReadCatalogStream = ReceiverStreamOf<v1::CatalogPart>;
+
+    async fn read_catalog(
+        &self,
+        request: Request<v1::ReadCatalogRequest>,
+    ) -> Result<Response<Self::ReadCatalogStream>, Status> {
+        let work = async {
+            self.admin(&request)?;
+            self.read_catalog()
+        };
+        self.0.answer("ReadCatalog", work).await
+    }
+
+    async fn read_object_headers(
+        &self,
+        request: Request<v1::ReadObjectHeadersRequest>,
+    ) -> Result<Response<v1::ReadObjectHeadersResponse>, Status> {
+        let work = async {
+            self.admin(&request)?;
+            self.read_object_headers(request.into_inner()).await
+        };
+        self.0.answer("ReadObjectHeaders", work).await
+    }
+
     async fn begin(
         &self,
         request: Request<v1::BeginRestoreRequest>,

@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordinator_core::finding_kinds::STATE_LARGE;
 use coordinator_core::{
-    Command, FIRST_RELEASE_LEVEL, Outcome, SealSnapshot, State, Topic, codec, limits,
+    BundleHome, CATALOG_LEVEL, Command, FIRST_RELEASE_LEVEL, Outcome, SealSnapshot, State, Topic,
+    codec, limits,
 };
 use futures::StreamExt;
 use proto::{ApiError, v1};
@@ -122,8 +123,10 @@ impl Shared {
         self.env.spawn.task(
             "save-snapshot",
             Box::pin(async move {
+                let is_manual = slot.is_some();
                 let _slot = slot;
-                if let Err(error) = shared.stream_snapshot(request, &sender).await {
+                let streamed = shared.stream_snapshot(request, is_manual, &sender).await;
+                if let Err(error) = streamed {
                     tracing::warn!(event = "snapshot_not_saved", %error, "a snapshot failed");
                     // Who does not read any more needs no reason.
                     let telling = sender.send(Err(error.into()));
@@ -137,9 +140,11 @@ impl Shared {
     async fn stream_snapshot(
         &self,
         request: v1::SaveSnapshotRequest,
+        is_manual: bool,
         out: &Out,
     ) -> Result<(), ApiError> {
         let include_bundles = request.include_bundles;
+        let _protected = self.keeper.protect_pruned_objects();
         // Before the state is taken, which says what is read.
         let _all_stay = if include_bundles { Some(self.raft.keep_bundles().await?) } else { None };
         let (leadership, view) = self.raft.confirm().await?;
@@ -183,6 +188,11 @@ impl Shared {
         let Outcome::SnapshotSealed { .. } = outcome else {
             return Err(super::unexpected(&outcome));
         };
+        if is_manual && view.state.level() >= CATALOG_LEVEL && state.home().to == BundleHome::Bucket
+        {
+            let command = Command::RecordManualSnapshot(view.applied);
+            self.raft.propose_here(core_request(None, command)).await?;
+        }
         let seal = Seal {
             leader: node,
             term: leadership.term,

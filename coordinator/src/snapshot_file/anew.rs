@@ -3,7 +3,7 @@
 //! gave out those that follow the snapshot's: so they begin the later, the more time lies between the
 //! snapshot and the founding.
 
-use coordinator_core::{NodeState, PartyId, PartyRow, codec};
+use coordinator_core::{NodeState, PartyId, PartyRow, State, codec};
 use proto_types::{LogTime, Sha256};
 
 use super::Usable;
@@ -54,12 +54,16 @@ impl Usable {
         if steps == 0 {
             return None;
         }
+        Some(self.encode_instead(&self.state.with_later_points(steps)))
+    }
+
+    /// Encodes a state that is restored instead of the one in the file.
+    pub(super) fn encode_instead(&mut self, state: &State) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let state = self.state.with_later_points(steps);
-        codec::write_state(&state, &mut bytes).expect("memory takes what is written");
+        codec::write_state(state, &mut bytes).expect("memory takes what is written");
         self.state_bytes = bytes.len() as u64;
         self.state_sha256 = Sha256::digest(&bytes);
-        Some(bytes)
+        bytes
     }
 }
 

@@ -59,6 +59,9 @@ struct HomeView {
     on_disks: u64,
     /// Objects that nobody needs any more and that are not deleted yet.
     objects_to_delete: u64,
+    /// Objects of pruned backups that stay until a newer snapshot is saved.
+    objects_kept_for_snapshots: u64,
+    bytes_kept_for_snapshots: u64,
 }
 
 impl HomeView {
@@ -78,6 +81,8 @@ impl HomeView {
                 .then(|| when::rfc3339(LogTime::from_millis(status.bucket_seen_ms))),
             on_disks: status.on_disks,
             objects_to_delete: status.objects_to_delete,
+            objects_kept_for_snapshots: status.objects_kept_for_snapshots,
+            bytes_kept_for_snapshots: status.bytes_kept_for_snapshots,
         }
     }
 
@@ -106,6 +111,13 @@ impl HomeView {
                 None => "no coordinator can look into the bucket now: that anything is there is only what the log says\n"
                     .to_owned(),
             });
+        }
+        if self.objects_kept_for_snapshots > 0 {
+            text.push_str(&format!(
+                "kept for the newest snapshot: {} of pruned backups, {}\n",
+                count(self.objects_kept_for_snapshots, "object"),
+                ByteCount::new(self.bytes_kept_for_snapshots)
+            ));
         }
         if self.objects_to_delete > 0 {
             text.push_str(&format!(

@@ -21,6 +21,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 
 use super::super::opening::RecoveryArgs;
+use super::catalog::{self, CatalogView};
 use super::damage::{self, DamageView};
 use super::reading::{Done, Item, PIECES_MAX, pump, read_snapshot};
 use super::stock::stock;
@@ -62,9 +63,13 @@ pub struct RestoreArgs {
     /// Restore although the fleet has another name than the snapshot's
     #[arg(long)]
     pub force: bool,
+    /// Do not read the bucket's catalog; backups made after the snapshot are lost
+    #[arg(long)]
+    pub skip_catalog: bool,
     /// Give up the restore that is under way, and leave the fleet empty
     #[arg(long, conflicts_with_all = [
-        "file", "recovery_key", "share", "shares", "bundles_from", "force", "partial"
+        "file", "recovery_key", "share", "shares", "bundles_from", "force", "partial",
+        "skip_catalog"
     ])]
     pub abandon: bool,
 }
@@ -87,6 +92,8 @@ struct RestoredView {
     retries: u32,
     /// Whether an earlier run had restored it to the end, and this one has at most brought bundles.
     restored_before: bool,
+    /// Backups made after the snapshot, recovered from the bucket.
+    catalog: CatalogView,
     /// Of a damaged snapshot: what did not come back.
     #[serde(skip_serializing_if = "Option::is_none")]
     damage: Option<DamageView>,
@@ -111,7 +118,7 @@ impl RestoredView {
             (true, _) => " before; bundles that the fleet lacked were brought now",
         };
         format!(
-            "restored {}{before}\nfleet    {} ({}), now generation {}\nstate    {}, {}\nbundles  {} sent, \
+            "restored {}{before}\nfleet    {} ({}), now generation {}\nstate    {}, {}\n{}bundles  {} sent, \
              {absent}\n\nAgents go on by themselves. Make sure that no coordinator of the old fleet \
              runs any more.\n",
             agent::shown::path(&self.file),
@@ -120,6 +127,7 @@ impl RestoredView {
             self.generation,
             count(self.clusters, "cluster"),
             count(self.points, "point"),
+            self.catalog.describe(),
             self.bundles_sent,
         )
     }
@@ -150,16 +158,27 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
     let mut found = damage::open(file, arguments.partial, context).await?;
     check_key(&found, &recovery)?;
     taker::require_lasting(&operator.tls.load()?, &found)?;
+    let mut fleet = taker::require(&client, &found, context).await?;
+    let (mut catalog, mut merged) = (CatalogView::default(), None);
+    // A fleet with clusters takes no state, only missing bundles.
+    if !arguments.skip_catalog && fleet.cluster_count.unwrap_or(0) == 0 {
+        let has_other_bundles = !arguments.bundles_from.is_empty();
+        (catalog, merged) = catalog::merge(&client, &mut found, has_other_bundles, context).await?;
+    }
+    if merged.is_some() {
+        // The records may be of a higher feature level than the snapshot.
+        fleet = taker::require(&client, &found, context).await?;
+    }
     let stock = stock(&arguments.bundles_from, &found, context).await?;
-    let fleet = taker::require(&client, &found, context).await?;
-    let renumbered = found.renumber(fleet.nodes.iter().map(|node| node.node_id)).map(Bytes::from);
+    let renumbered = found.renumber(fleet.nodes.iter().map(|node| node.node_id));
+    let renumbered = renumbered.or(merged).map(Bytes::from);
     let begin = begin_request(arguments, &found);
     let begun = match ask_begin(&client, &begin).await {
         Ok(begun) => Some(begun),
         // Of a run that was interrupted when all was done.
         Err(error) if error.code() == Code::Conflict => {
             let lacks = fleet.absent_bundles > 0;
-            if !lacks && !earlier::has_restored(&client, &found.state_sha256).await? {
+            if !lacks && !earlier::has_restored(&client, &found).await? {
                 return Err(error);
             }
             None
@@ -172,6 +191,7 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
         file: file.clone(),
         found,
         renumbered,
+        catalog,
         stock,
         begin,
         begun: begun.clone().unwrap_or_default(),
@@ -186,7 +206,7 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
     context.screen.show(&view, RestoredView::describe)?;
     match view.damage {
         Some(damage) if !damage.is_none() => Err(damage.into_error(view.points)),
-        _ => Ok(()),
+        _ => view.catalog.require_complete(),
     }
 }
 
@@ -253,6 +273,7 @@ struct Restoring<'a> {
     found: Usable,
     /// The state, where not the one in the file is sent.
     renumbered: Option<Bytes>,
+    catalog: CatalogView,
     stock: BTreeMap<BundleId, (PathBuf, u64)>,
     begin: v1::BeginRestoreRequest,
     begun: v1::BeginRestoreResponse,
@@ -355,6 +376,7 @@ impl Restoring<'_> {
             bundles_in_bucket: in_bucket,
             retries,
             restored_before: false,
+            catalog: self.catalog.clone(),
             damage,
         }
     }

@@ -63,6 +63,7 @@ impl Command {
             Self::RemoveNode(_) => ("remove-node", Always),
             // What is read out is recorded before the first byte, and not at its end.
             Self::SealSnapshot(_) => ("seal-snapshot", Refused),
+            Self::RecordManualSnapshot(_) => ("record-manual-snapshot", Refused),
             Self::BeginRestore(_) => ("begin-restore", Always),
             Self::RestorePiece(_) => ("send-state", Refused),
             Self::FinishRestore(_) => ("finish-restore", Always),
@@ -255,6 +256,7 @@ pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Su
         | Command::ExpireSessions(_)
         | Command::SealChange(_)
         | Command::SealSnapshot(_)
+        | Command::RecordManualSnapshot(_)
         | Command::RestorePiece(_)
         | Command::AbandonRestore(_)
         | Command::SetBundleHome(SetBundleHome::Settle { .. })

@@ -6,10 +6,10 @@ use proto_types::{BundleId, LogIndex, LogTime};
 
 use super::DecodeError;
 use super::wire::{
-    At, WireId, WireWord, array_or_none, id, id_or_none, ids, put_ids, put_or_none, word,
+    At, WireId, WireWord, array_or_none, id, id_or_none, ids, kind, put_ids, put_or_none, word,
 };
 use crate::command::{AnnounceObject, RecordObjects, SetBundleHome};
-use crate::rows::{Home, ObjectRow, SnapshotRow};
+use crate::rows::{Home, ManualSnapshot, ObjectRow, PrunedObject, SnapshotRow};
 
 const ENTRY: &str = "log entry";
 const STATE: &str = "state";
@@ -211,6 +211,34 @@ pub(super) struct WireObject {
     /// The upload; empty: it is to be deleted.
     #[prost(bytes = "vec", tag = "4")]
     lease: Vec<u8>,
+    #[prost(message, optional, tag = "8")]
+    pruned: Option<WirePruned>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct WirePruned {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    cluster: Vec<u8>,
+    #[prost(uint32, tag = "3")]
+    kind: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct WireManualSnapshot {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    saved_ms: u64,
+}
+
+pub(super) const fn put_manual_snapshot(row: ManualSnapshot) -> WireManualSnapshot {
+    WireManualSnapshot { index: row.index.get(), saved_ms: row.saved.as_millis() }
+}
+
+pub(super) const fn get_manual_snapshot(wire: WireManualSnapshot) -> ManualSnapshot {
+    ManualSnapshot { index: LogIndex::new(wire.index), saved: LogTime::from_millis(wire.saved_ms) }
 }
 
 pub(super) fn put_object(key: &(LogIndex, BundleId), row: &ObjectRow) -> WireObject {
@@ -219,6 +247,11 @@ pub(super) fn put_object(key: &(LogIndex, BundleId), row: &ObjectRow) -> WireObj
         bundle: key.1.put(),
         bytes: row.bytes,
         lease: put_or_none(row.lease.as_ref()),
+        pruned: row.pruned.map(|pruned| WirePruned {
+            index: pruned.index.get(),
+            cluster: pruned.cluster.put(),
+            kind: pruned.kind.to_byte().into(),
+        }),
     }
 }
 
@@ -227,5 +260,12 @@ pub(super) fn get_object(
 ) -> Result<((LogIndex, BundleId), ObjectRow), DecodeError> {
     let key = (LogIndex::new(wire.generation), id(At(STATE, "object"), &wire.bundle)?);
     let lease = id_or_none(At(STATE, "object's lease"), &wire.lease)?;
-    Ok((key, ObjectRow { bytes: wire.bytes, lease }))
+    let pruned = wire.pruned.as_ref().map(|wire| {
+        Ok::<_, DecodeError>(PrunedObject {
+            index: LogIndex::new(wire.index),
+            cluster: id(At(STATE, "object's cluster"), &wire.cluster)?,
+            kind: kind(At(STATE, "object's kind"), wire.kind)?,
+        })
+    });
+    Ok((key, ObjectRow { bytes: wire.bytes, lease, pruned: pruned.transpose()? }))
 }

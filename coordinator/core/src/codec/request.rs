@@ -41,7 +41,7 @@ pub(super) struct WireRequest {
         oneof = "WireCommand",
         tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, \
                 34, 35, 36, 37, 38, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 52, 53, 60, 63, 64, 65, 66, 67, 68, 69, 70, 71, 75, 110, \
-                120, 121, 122, 123"
+                120, 121, 122, 123, 126"
     )]
     command: Option<WireCommand>,
 }
@@ -116,6 +116,8 @@ enum WireCommand {
     RecordObjects(bucket::WireRecordObjects),
     #[prost(message, tag = "47")]
     RecordSnapshot(bucket::WireSnapshot),
+    #[prost(uint64, tag = "126")]
+    RecordManualSnapshot(u64),
     #[prost(message, tag = "36")]
     SetAuthority(WireAuthority),
     #[prost(message, tag = "37")]
@@ -539,6 +541,7 @@ fn put_command(command: &Command) -> WireCommand {
         Command::SetBundleHome(c) => WireCommand::SetBundleHome(bucket::put_home(*c)),
         Command::AnnounceObject(c) => WireCommand::AnnounceObject(bucket::put_announce(c)),
         Command::RecordObjects(c) => WireCommand::RecordObjects(bucket::put_record(c)),
+        Command::RecordManualSnapshot(index) => WireCommand::RecordManualSnapshot(index.get()),
         Command::RecordSnapshot(c) => {
             WireCommand::RecordSnapshot(bucket::put_snapshot(&c.snapshot))
         }
@@ -745,6 +748,9 @@ fn get_command(wire: WireCommand) -> Result<Command, DecodeError> {
         WireCommand::SetBundleHome(c) => Command::SetBundleHome(bucket::get_home(&c)?),
         WireCommand::AnnounceObject(c) => Command::AnnounceObject(bucket::get_announce(&c)?),
         WireCommand::RecordObjects(c) => Command::RecordObjects(bucket::get_record(&c)?),
+        WireCommand::RecordManualSnapshot(index) => {
+            Command::RecordManualSnapshot(proto_types::LogIndex::new(index))
+        }
         WireCommand::RecordSnapshot(c) => {
             let snapshot = bucket::get_snapshot(WHAT, c)?;
             Command::RecordSnapshot(Box::new(RecordSnapshot { snapshot }))

@@ -111,6 +111,9 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
     for snapshot in [&state.last_snapshot, &state.last_good_snapshot].into_iter().flatten() {
         writer.row(Row::Snapshot(bucket::put_snapshot(snapshot)))?;
     }
+    if let Some(snapshot) = state.manual_snapshot {
+        writer.row(Row::ManualSnapshot(bucket::put_manual_snapshot(snapshot)))?;
+    }
     if let Some(authority) = &state.authority {
         writer.row(joining::put_authority(authority))?;
     }
@@ -393,6 +396,11 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
                 (None, _) => state.last_snapshot = Some(row),
                 (Some(_), None) if row.is_good() => state.last_good_snapshot = Some(row),
                 (Some(_), _) => return Err(contradiction("a snapshot too many")),
+            }
+        }
+        Row::ManualSnapshot(row) => {
+            if state.manual_snapshot.replace(bucket::get_manual_snapshot(row)).is_some() {
+                return Err(contradiction("two manual snapshots"));
             }
         }
         Row::Authority(row) => {

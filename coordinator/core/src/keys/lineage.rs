@@ -4,16 +4,18 @@
 
 use std::sync::Arc;
 
-use proto_types::{ClusterId, Level, LineageStatement, SigningPublicKey};
+use proto_types::{ClusterId, Level, LineageStatement, LogIndex, SigningPublicKey};
 
 use super::{ApproveLineage, BeginLineage, Lineage, refused};
 use crate::apply::Context;
+use crate::command::LogContext;
 use crate::finding_kinds::KEY_LINEAGE_UNAPPROVED;
 use crate::outcome::Outcome;
 use crate::refusal::{Field, KeysProblem, Refusal};
 use crate::rows::{Proof, ProofState};
 use crate::state::State;
 use crate::topic::Topic;
+use crate::voters::Voters;
 use crate::{clusters, findings, fleet, leases};
 
 /// Signing keys that a cluster may have lost before somebody looks into it.
@@ -108,6 +110,22 @@ pub(super) fn approve(
     Ok(Outcome::KeysNoted { new: true })
 }
 
+/// Gives a cluster a signing key that was found outside the log, and that a user must approve.
+pub(crate) fn set_unapproved_key(state: &mut State, id: ClusterId, key: SigningPublicKey) {
+    let mut row =
+        state.lineage_of(&id).cloned().unwrap_or(Lineage { former: Vec::new(), unapproved: None });
+    let Some(cluster) = state.clusters.get_mut(&id).map(Arc::make_mut) else { return };
+    let before = std::mem::replace(&mut cluster.signing_key, key);
+    if row.unapproved.replace(state.time).is_none() {
+        row.former.push(before);
+    }
+    state.keys.lineages.insert(id, Arc::new(row));
+    let log = LogContext { index: LogIndex::new(0), voters: &Voters::default() };
+    let mut context =
+        Context { log, now: state.time, events: Vec::new(), audit_note: String::new() };
+    raise(state, &mut context, id, &key);
+}
+
 fn raise(state: &mut State, context: &mut Context<'_>, id: ClusterId, signer: &SigningPublicKey) {
     let message = format!(
         "the cluster's agent signs with a new key, fingerprint {}: it says that the one before \
@@ -126,6 +144,11 @@ pub(crate) fn proofs(state: &State, cluster: &ClusterId, proofs: Vec<Proof>) -> 
     if state.lineage_of(cluster).is_none_or(|row| row.unapproved.is_none()) {
         return proofs;
     }
+    unapproved_proofs(proofs)
+}
+
+/// Marks every complete source as incomplete, because its signing key is not approved.
+pub(crate) fn unapproved_proofs(proofs: Vec<Proof>) -> Vec<Proof> {
     let unapproved = |mut proof: Proof| {
         if proof.state == ProofState::Proved {
             proof.state = ProofState::Unproved { reason: UNAPPROVED.to_owned() };

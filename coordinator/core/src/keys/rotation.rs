@@ -189,7 +189,7 @@ fn rename(state: &mut State, cluster: ClusterId, old: &BTreeSet<BundleId>, new: 
         let Some(row) = state.bundles.remove(id) else { continue };
         debug_assert_eq!(row.points, 0, "no other cluster's point needs the wraps");
         if let Some(generation) = row.object {
-            let object = ObjectRow { bytes: row.facts.bytes, lease: None };
+            let object = ObjectRow::unneeded(row.facts.bytes);
             state.objects.insert((generation, *id), object);
         }
     }

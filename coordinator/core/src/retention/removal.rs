@@ -100,7 +100,7 @@ pub(crate) fn remove(
         let row = state.bundle_mut(&bundle).expect("every needed bundle has a row");
         row.points = row.points.checked_sub(points).expect("a row counts the points that need it");
         if row.points == 0 {
-            removal::release(state, &bundle);
+            removal::release(state, &bundle, Some(context.log.index));
         }
     }
     let removed = going.len() as u64;

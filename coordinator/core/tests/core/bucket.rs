@@ -40,7 +40,7 @@ fn holds(world: &World, node: u64, labels: &[&str]) -> Command {
 }
 
 /// Announces every bundle of a draft, and says in it that they are in the bucket and nowhere else.
-fn to_bucket(world: &mut World, lease: LeaseId, draft: &mut Draft) {
+pub(crate) fn to_bucket(world: &mut World, lease: LeaseId, draft: &mut Draft) {
     let commit = draft.build();
     let coordinator_core::Content::Changed(content) = commit.content else { unreachable!() };
     for added in content.added {

@@ -231,7 +231,8 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
     let numbered = numbered.chain(crate::retention_changes::commands().into_iter().zip(12_001..));
     let numbered = numbered.chain(crate::retention_safety::commands().into_iter().zip(13_001..));
     let carried = ("commit_point-carried", crate::carried::sample());
-    let numbered = numbered.chain([(carried, 8801)]);
+    let manual = ("record_manual_snapshot", Command::RecordManualSnapshot(LogIndex::new(41)));
+    let numbered = numbered.chain([(carried, 8801), (manual, 12_602)]);
     numbered
         .map(|((name, command), number)| {
             let session = (number % 2 == 1).then(|| (session(5), number));
@@ -601,7 +602,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
         assert_eq!(&codec::decode_request(&frozen[name]).unwrap(), request, "{name}");
     }
     // Every command is among them: a new one does not compile here until it is counted.
-    let mut seen = [false; 52];
+    let mut seen = [false; 53];
     for (_, request) in &samples {
         seen[match &request.command {
             Command::InitFleet(_) => 0,
@@ -634,6 +635,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::AnnounceObject(_) => 27,
             Command::RecordObjects(_) => 28,
             Command::RecordSnapshot(_) => 29,
+            Command::RecordManualSnapshot(_) => 52,
             Command::SetAuthority(_) => 30,
             Command::CreateJoinToken(_) => 31,
             Command::RedeemJoinToken(_) => 32,
@@ -658,7 +660,7 @@ fn frozen_requests_of_version_1_are_read_and_written() {
             Command::RecordAgent(_) => 51,
         }] = true;
     }
-    assert_eq!(seen, [true; 52]);
+    assert_eq!(seen, [true; 53]);
 }
 
 #[test]

@@ -225,7 +225,7 @@ fn key_rotation_keeps_what_each_point_needs() {
     assert_round_trip(&world);
 }
 
-fn begin(world: &World, n: u8, lineage: u32, key: &SigningKey) -> Command {
+pub(crate) fn begin(world: &World, n: u8, lineage: u32, key: &SigningKey) -> Command {
     let statement = LineageStatement {
         fleet: FLEET,
         cluster: cluster(n),

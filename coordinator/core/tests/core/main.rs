@@ -4,6 +4,7 @@
 mod audit;
 mod bucket;
 mod carried;
+mod catalog;
 mod clusters;
 mod codec;
 mod commit;

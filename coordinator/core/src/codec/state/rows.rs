@@ -29,7 +29,7 @@ use crate::state::State;
 pub(super) struct WireRow {
     #[prost(
         oneof = "Row",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 21, 23, 24, 26, 27, 28, 32, 40, 41, 42, 43, 44, 45, 46, 47, 53, 54, 55, 56, 110, 111, 112, 113, 120"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 15, 20, 21, 23, 24, 26, 27, 28, 32, 40, 41, 42, 43, 44, 45, 46, 47, 53, 54, 55, 56, 110, 111, 112, 113, 120, 124"
     )]
     pub(super) row: Option<Row>,
 }
@@ -71,6 +71,8 @@ pub(super) enum Row {
     Object(bucket::WireObject),
     #[prost(message, tag = "28")]
     Snapshot(bucket::WireSnapshot),
+    #[prost(message, tag = "124")]
+    ManualSnapshot(bucket::WireManualSnapshot),
     #[prost(message, tag = "20")]
     Authority(WireAuthority),
     #[prost(message, tag = "21")]

@@ -1,0 +1,76 @@
+//! Names a backup that can be restored when the requested one lacks bundles.
+
+use std::time::Duration;
+
+use agent::point_store::PointInfo;
+use agent::shown::plain;
+use proto::v1::{self, ProofState};
+use proto_types::{Code, LogTime};
+
+use crate::context::Context;
+use crate::error::{CliError, Result};
+use crate::output::count;
+use crate::verbs::backup::points;
+use crate::when;
+
+/// The longest time that an error waits for its advice.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Coordinators record a missing bundle shortly after a read finds it missing.
+const POLLS: u32 = 8;
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Adds the cause and an alternative to the error of a restore that could not read a bundle.
+pub(super) async fn explain(error: CliError, failed: &PointInfo, context: &Context) -> CliError {
+    if error.code() != Code::BundleNotFound {
+        return error;
+    }
+    let listing = tokio::time::timeout(TIMEOUT, list_once_absent(failed, context)).await;
+    let Ok(Ok(Some((missing, backups)))) = listing else { return error };
+    let (cluster, sequence) = (plain(&failed.cluster_name), failed.sequence.get());
+    let message = format!(
+        "cannot restore {cluster}@{sequence}: {} that it needs {} missing or damaged",
+        count(missing, "bundle"),
+        if missing == 1 { "is" } else { "are" }
+    );
+    // An older backup is the closest match for a point in time; a complete one beats an incomplete one.
+    let is_complete =
+        |point: &v1::Point| point.proofs.iter().all(|proof| proof.state() == ProofState::Proved);
+    let intact = backups.iter().filter(|point| point.absent_bundles == 0);
+    let best = intact.max_by_key(|p| (is_complete(p), p.sequence < sequence, p.sequence));
+    let remedy = match best {
+        Some(point) => {
+            let name = format!("{cluster}@{}", point.sequence);
+            let committed = LogTime::from_millis(point.committed_ms);
+            format!(
+                "the newest {}{} backup with all its bundles is {name}, committed {}: pass --point {name}",
+                if point.sequence < sequence { "earlier " } else { "" },
+                if is_complete(point) { "complete" } else { "incomplete" },
+                when::local(committed, context.now.time_zone()),
+            )
+        }
+        None => format!(
+            "no other backup of {cluster} has all its bundles; restore from an export, or run \
+             `strongroom explain bundles-absent`"
+        ),
+    };
+    CliError::new(error.code(), message).with_remedy(remedy)
+}
+
+/// The number of missing bundles and the cluster's backups, once the coordinators know of the loss.
+async fn list_once_absent(
+    failed: &PointInfo,
+    context: &Context,
+) -> Result<Option<(u64, Vec<v1::Point>)>> {
+    let (_, client) = crate::operator::connect(context)?;
+    for _ in 0..POLLS {
+        let backups = points(&client, &failed.cluster_name, false, u64::MAX).await?;
+        match backups.iter().find(|point| point.sequence == failed.sequence.get()) {
+            None => break,
+            Some(point) if point.absent_bundles > 0 => {
+                return Ok(Some((point.absent_bundles, backups)));
+            }
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
+        }
+    }
+    Ok(None)
+}

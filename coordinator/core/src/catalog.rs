@@ -1,0 +1,190 @@
+//! Records of the bucket catalog: one cluster's part of the state, stored beside its bundles so that
+//! backups made after the last snapshot survive the loss of all coordinators (decision 0030).
+
+mod merge;
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use proto_types::{BundleId, ClusterId, Level, LogIndex, Sequence, Sha256};
+
+use crate::codec::{self, DecodeError};
+use crate::enrolment::PartyId;
+use crate::rows::{BundleRow, PointRow, Scope};
+use crate::state::State;
+
+pub use merge::{CatalogMerge, RecoveredCluster};
+
+/// The feature level at which the catalog is written and snapshots protect pruned objects.
+pub const CATALOG_LEVEL: Level = Level::new(8);
+
+const WHAT: &str = "catalog record";
+
+/// How much of a cluster a record covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RecordExtent {
+    /// The newest backup only.
+    Head,
+    /// All backups and holds. It supersedes every older record.
+    Full,
+}
+
+/// The name of a catalog record. The names of one cluster sort from oldest to newest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RecordName {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// Its newest backup.
+    pub head: Sequence,
+    /// The fleet's generation.
+    pub generation: u32,
+    /// The log index of the state.
+    pub index: LogIndex,
+    /// How much it covers.
+    pub extent: RecordExtent,
+}
+
+impl fmt::Display for RecordName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { cluster, head, generation, index, extent } = self;
+        let extent = match extent {
+            RecordExtent::Head => "head",
+            RecordExtent::Full => "full",
+        };
+        write!(f, "{cluster}/{}-{generation}-{}.{extent}", head.get(), index.get())
+    }
+}
+
+impl FromStr for RecordName {
+    type Err = DecodeError;
+
+    fn from_str(text: &str) -> Result<Self, DecodeError> {
+        let parse = || {
+            let mut parts = text.split(['/', '-', '.']);
+            let name = Self {
+                cluster: parts.next()?.parse().ok()?,
+                head: Sequence::new(parts.next()?.parse().ok()?),
+                generation: parts.next()?.parse().ok()?,
+                index: LogIndex::new(parts.next()?.parse().ok()?),
+                extent: match parts.next()? {
+                    "head" => RecordExtent::Head,
+                    _ => RecordExtent::Full,
+                },
+            };
+            (name.to_string() == text).then_some(name)
+        };
+        parse().ok_or(DecodeError::Field { what: WHAT, field: "name" })
+    }
+}
+
+/// A state that contains exactly one cluster.
+#[derive(Debug, Clone)]
+pub struct CatalogRecord {
+    name: RecordName,
+    state: State,
+}
+
+impl CatalogRecord {
+    /// Extracts a cluster from the state at log index `index`. `None` if the cluster does not exist.
+    #[must_use]
+    pub fn of(
+        state: &State,
+        index: LogIndex,
+        id: &ClusterId,
+        extent: RecordExtent,
+    ) -> Option<Self> {
+        let cluster = state.clusters.get(id)?;
+        let mut part = State {
+            fleet: state.fleet.clone(),
+            time: state.time,
+            level: state.level,
+            clusters: OrdMap::unit(*id, cluster.clone()),
+            ..State::default()
+        };
+        let count = if extent == RecordExtent::Full { usize::MAX } else { 1 };
+        for point in state.points(id).rev().take(count) {
+            part.insert_point(point.clone(), &state.bundles);
+        }
+        let agent = PartyId::Agent(*id);
+        part.parties.extend(state.parties.get(&agent).map(|row| (agent.clone(), row.clone())));
+        part.keys.lineages.extend(state.keys.lineages.get(id).map(|row| (*id, row.clone())));
+        part.keys.orders.extend(state.keys.orders.get(id).map(|row| (*id, *row)));
+        if extent == RecordExtent::Full {
+            part.holds.extend(state.holds_of(id).map(|(at, hold)| ((*id, at), hold.clone())));
+        }
+        let findings = state.findings_of(Scope::Cluster(*id));
+        part.findings.extend(findings.map(|(key, row)| (key.clone(), Arc::new(row.clone()))));
+        let (head, generation) = (cluster.head.sequence, state.fleet()?.generation);
+        Some(Self {
+            name: RecordName { cluster: *id, head, generation, index, extent },
+            state: part,
+        })
+    }
+
+    /// The record's name in the catalog.
+    #[must_use]
+    pub const fn name(&self) -> RecordName {
+        self.name
+    }
+
+    /// The encoded state, followed by a checksum of the name and those bytes.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        codec::write_state(&self.state, &mut bytes).expect("writing to memory cannot fail");
+        let checksum = checksum(self.name, &bytes);
+        bytes.extend(checksum);
+        bytes
+    }
+
+    /// Reads a record.
+    ///
+    /// # Errors
+    /// If it is damaged, stored under another name, or written by a newer release.
+    pub fn decode(name: RecordName, bytes: &[u8]) -> Result<Self, DecodeError> {
+        let invalid = |field| DecodeError::Field { what: WHAT, field };
+        let (mut body, _) = bytes
+            .split_last_chunk::<32>()
+            .filter(|(body, stored)| checksum(name, body) == **stored)
+            .ok_or_else(|| invalid("checksum"))?;
+        let state = codec::read_known_state(&mut body)?;
+        let matches_name = state.fleet().is_some_and(|fleet| fleet.generation == name.generation)
+            && state.cluster(&name.cluster).is_some_and(|row| row.head.sequence == name.head);
+        if matches_name { Ok(Self { name, state }) } else { Err(invalid("name")) }
+    }
+}
+
+fn checksum(name: RecordName, body: &[u8]) -> [u8; 32] {
+    let mut hash = Sha256::new();
+    hash.update(name.to_string().as_bytes());
+    hash.update(body);
+    hash.finalize()
+}
+
+impl State {
+    /// Whether the cluster existed and was deleted.
+    #[must_use]
+    pub fn was_deleted(&self, cluster: &ClusterId) -> bool {
+        self.cluster(cluster).is_none()
+            && self.party(&PartyId::Agent(*cluster)).is_some_and(|row| row.is_revoked())
+    }
+
+    /// Adds or replaces a backup and keeps the reference counts right. Bundles that are new to this
+    /// state are taken from `rows`.
+    fn insert_point(&mut self, point: PointRow, rows: &OrdMap<BundleId, Arc<BundleRow>>) {
+        for id in &point.needs {
+            let new_row = || Arc::new(BundleRow { points: 0, ..BundleRow::clone(&rows[id]) });
+            Arc::make_mut(self.bundles.entry(*id).or_insert_with(new_row)).points += 1;
+        }
+        let replaced = self.points.insert((point.cluster, point.sequence), Arc::new(point));
+        for id in replaced.iter().flat_map(|point| &point.needs) {
+            let row = self.bundle_mut(id).expect("every needed bundle has a row");
+            row.points -= 1;
+            if row.points == 0 {
+                self.bundles.remove(id);
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Decodes the bucket catalog and merges it into a snapshot that is about to be restored.
+
+use std::collections::BTreeMap;
+
+use coordinator_core::{
+    BundleHome, CATALOG_LEVEL, CatalogMerge, CatalogRecord, RecordName, RecoveredCluster,
+};
+use proto::ApiError;
+use proto_types::{BundleId, Code, LogIndex, SignedHeader};
+
+use super::{Counts, Usable};
+
+/// The catalog records that are newer than a snapshot.
+#[derive(Debug)]
+pub struct SnapshotCatalog {
+    merge: CatalogMerge,
+    damaged: Vec<RecordName>,
+}
+
+impl SnapshotCatalog {
+    /// Decodes records, given as name and content.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED_VERSION` if a newer release wrote one of them.
+    pub fn decode(found: &Usable, objects: Vec<(String, Vec<u8>)>) -> Result<Self, ApiError> {
+        let (mut records, mut damaged) = (Vec::new(), Vec::new());
+        for (name, bytes) in objects {
+            let Ok(name) = name.parse() else { continue };
+            match CatalogRecord::decode(name, &bytes) {
+                Ok(record) => records.push(record),
+                Err(error) if error.code() == Code::UnsupportedVersion => {
+                    return Err(ApiError::new(error.code(), format!("catalog/{name}: {error}")));
+                }
+                Err(_) => damaged.push(name),
+            }
+        }
+        let index = LogIndex::new(found.meta.index);
+        let merge = CatalogMerge::new(found.state.clone(), index, records);
+        damaged.retain(|name| merge.is_relevant(*name));
+        Ok(Self { merge, damaged })
+    }
+
+    /// Damaged records that no intact record replaces.
+    #[must_use]
+    pub fn damaged(&self) -> &[RecordName] {
+        &self.damaged
+    }
+
+    /// The objects whose signed headers [`Self::merge_into`] needs.
+    #[must_use]
+    pub fn objects(&self) -> Vec<(BundleId, LogIndex)> {
+        self.merge.objects().into_iter().collect()
+    }
+
+    /// Adds the newer backups. Returns the changes and the new encoded state, unless there are none.
+    pub fn merge_into(
+        &self,
+        found: &mut Usable,
+        headers: &BTreeMap<BundleId, SignedHeader>,
+    ) -> Option<(Vec<RecoveredCluster>, Vec<u8>)> {
+        if self.merge.is_empty() {
+            return None;
+        }
+        let (state, clusters) = self.merge.apply(headers, found.meta.includes_bundles);
+        let bytes = found.encode_instead(&state);
+        (found.counts, found.state) = (Counts::of(&state), state);
+        Some((clusters, bytes))
+    }
+}
+
+impl Usable {
+    /// Whether the fleet kept its bundles in a bucket.
+    #[must_use]
+    pub fn uses_bucket(&self) -> bool {
+        self.state.home().to == BundleHome::Bucket
+    }
+
+    /// Whether the fleet wrote a catalog, and the snapshot cannot be used without the bucket.
+    #[must_use]
+    pub fn needs_catalog(&self) -> bool {
+        self.uses_bucket() && self.state.level() >= CATALOG_LEVEL && !self.meta.includes_bundles
+    }
+}
