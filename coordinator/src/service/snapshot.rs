@@ -188,8 +188,9 @@ impl Shared {
         let Outcome::SnapshotSealed { .. } = outcome else {
             return Err(super::unexpected(&outcome));
         };
-        if is_manual && view.state.level() >= CATALOG_LEVEL && state.home().to == BundleHome::Bucket
-        {
+        // An older CLI discards a snapshot that it cannot read, so the previous one must stay protected.
+        let is_kept = is_manual && is_readable(&state);
+        if is_kept && view.state.level() >= CATALOG_LEVEL && state.home().to == BundleHome::Bucket {
             let command = Command::RecordManualSnapshot(view.applied);
             self.raft.propose_here(core_request(None, command)).await?;
         }
