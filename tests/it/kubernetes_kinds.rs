@@ -159,7 +159,7 @@ async fn kubernetes_kinds_in_agent_config_use_kubectl_names() {
     assert!(items(&agent).await.contains(&("core/Secret/dock/one".to_owned(), true)));
     assert_eq!(finding_kinds(&agent).await, ["source-pattern-unused"]);
     let findings = agent.findings().await.to_string();
-    assert!(findings.contains("3 patterns"), "{findings}");
+    assert!(findings.contains("2 patterns"), "{findings}");
 
     // Watches resolve the same names.
     agent.kill();

@@ -13,12 +13,15 @@ pub(crate) fn warnings(object: &Value) -> Vec<String> {
 async fn warnings_reach_json_for_objects_lists_and_errors() {
     let fleet = Shared::fleet().await;
     let cli = fleet.admin_cli();
-    let enroll = async |name| cli.run(&["cluster", "enroll", name, "--label", "env==prod"]).await;
+    let key = "ef".repeat(32);
+    let register = async |name: &str| {
+        cli.run(&["cluster", "register", name, "--signing-key", &key, "--label", "env==prod"]).await
+    };
 
-    let done = enroll("unused").await.success();
+    let done = register(fleet.cluster()).await.success();
     assert_eq!((warnings(&done.json()).len(), &*done.stderr), (1, ""));
 
-    let failed = enroll("Not A Name").await;
+    let failed = cli.run(&["cluster", "enroll", "Not A Name", "--label", "env==prod"]).await;
     let report: Value = serde_json::from_str(&failed.stderr).expect("one JSON object");
     assert!(report["error"].is_object() && warnings(&report).len() == 1, "{report}");
 
