@@ -13,8 +13,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::enroll::{Enrolled, cluster_token, loopback, text};
 
-/// `DIR` is the test's directory. `cluster delete` is run separately, and `cluster erased` in `erasure.rs`.
-const COMMANDS: [&str; 29] = [
+/// `DIR` is the test's directory. Commands that change the fleet are run separately, and `cluster erased` in
+/// `erasure.rs`.
+const COMMANDS: [&str; 30] = [
     "audit list",
     "backup diff harbour@1 harbour@3 --kek DIR/harbour/state/kek.key",
     "backup history menu --cluster harbour --kek DIR/harbour/state/kek.key",
@@ -39,6 +40,7 @@ const COMMANDS: [&str; 29] = [
     "policy diff DIR/short.yaml",
     "policy diff DIR/short.yaml --cluster harbour --points",
     "policy show",
+    "policy show --cluster harbour",
     "policy show --cluster harbour --points",
     "source discover --kubeconfig DIR/kubeconfig",
     "status",
@@ -104,10 +106,11 @@ async fn populate(fleet: &Founded) -> (Enrolled, String) {
     let source = directory.join("files");
     std::fs::create_dir(&source).expect("a directory");
     write("files/a-file-with-a-name-that-is-longer-than-any-column-of-a-narrow-terminal", "x");
-    // The second source fails, which raises a finding.
+    // The last source fails, which raises a finding.
     let config = std::fs::read_to_string(directory.join("harbour/agent.toml")).expect("a config");
     let sources = format!(
         "\n[[sources]]\nkind = 'directory'\nname = 'files'\npath = {source:?}\n\
+         [[sources]]\nkind = 'command'\nname = 'dump'\ncommand = ['echo', 'rows']\n\
          [[sources]]\nkind = 'command'\nname = 'database'\ncommand = ['false']\n"
     );
     write("harbour/agent.toml", &(config + &sources));
@@ -130,7 +133,6 @@ async fn populate(fleet: &Founded) -> (Enrolled, String) {
     let (list, tokens) = (directory.join("clusters.yaml"), directory.join("tokens"));
     fleet.json(0, &["cluster", "enroll", "--file", text(&list), "--out", text(&tokens)]).await;
 
-    fleet.json(0, &["policy", "apply", "default"]).await;
     write("short.yaml", "version: 1\npolicies: [{name: short, clusters: {}, keep: {daily: 1}}]\n");
     fleet.json(0, &["policy", "apply", text(&directory.join("short.yaml"))]).await;
     let has_finding =
@@ -142,10 +144,13 @@ async fn populate(fleet: &Founded) -> (Enrolled, String) {
 #[tokio::test]
 async fn terminal_tables_show_the_same_rows_at_every_width() {
     let fleet = Founded::found(loopback(1)).await;
+    let cli = Cli::of(&fleet.operator());
+    // First: a policy takes effect immediately only while there is no cluster.
+    let apply = async |width| terminal::output(&cli, &["policy", "apply", "default"], width).await;
+    let mut results = vec![("policy apply", terminal::same_rows(apply).await)];
     let (_agent, act) = populate(&fleet).await;
     let port = Port::reserve();
     let _api_server = serve_app_binding(&port, &fleet.directory().join("kubeconfig")).await;
-    let cli = Cli::of(&fleet.operator());
 
     let delete_and_cancel = async |width| {
         let shown = terminal::output(&cli, &["cluster", "delete", "harbour"], width).await;
@@ -153,7 +158,7 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
         cli.json(&["pending", "cancel", act.expect(&shown)]).await;
         shown
     };
-    let mut results = vec![("cluster delete", terminal::same_rows(delete_and_cancel).await)];
+    results.push(("cluster delete", terminal::same_rows(delete_and_cancel).await));
     // Only now: a cluster with a hold cannot be deleted.
     fleet.json(0, &["backup", "hold", "harbour@2", "--until", "90d"]).await;
     for line in COMMANDS {
