@@ -22,6 +22,16 @@ pub(crate) fn raise(
     raise_as(kind, kind.severity, subject, message)
 }
 
+/// Raises a finding that protects the backups `held_points` from retention while it is open.
+pub(crate) fn raise_holding(
+    kind: &FindingKind,
+    subject: &str,
+    message: String,
+    held_points: Vec<u64>,
+) -> v1::Finding {
+    v1::Finding { held_points, ..raise(kind, subject, message) }
+}
+
 /// Raises one where it may be worse than usual, or less bad.
 pub(crate) fn raise_as(
     kind: &FindingKind,

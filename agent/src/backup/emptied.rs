@@ -440,7 +440,7 @@ fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
     };
     let to_hold = losses.iter().filter(|loss| loss.held > 0).map(|loss| loss.point);
     let held_points = to_hold.collect::<BTreeSet<u64>>().into_iter().take(HELD_MAX).collect();
-    Some(v1::Finding { held_points, ..findings::raise(first.kind(), &first.source, message) })
+    Some(findings::raise_holding(first.kind(), &first.source, message, held_points))
 }
 
 impl Engine {

@@ -37,13 +37,13 @@ proto_types::finding_kinds! {
     /// config bundle, and comes back as all else. It is read anew with every backup.
     KEYS_TOO_LARGE = "source-keys-too-large", Warning, ByItself,
         "narrow `keys` in agent.toml to what opens other data; skipped.txt in the agent's state_dir names what has no room";
-    /// A large share of a source's items was deleted, at once or over several days, or a command's output shrank by
-    /// half. The last backup before the loss is held until you clear the finding.
+    /// A large share of a source's items was deleted, at once or over several days. For a command, its output shrank
+    /// by half. The last backup before the loss is held until you clear the finding.
     MASS_DELETION = "source-mass-deletion", Warning, ByPerson,
         "compare the held backup with the newest one using `strongroom backup diff`. If the deletion was not intended, \
          restore the held backup with `strongroom restore --point ID`. Then release it with `strongroom finding clear`";
-    /// A large share of a source's items was overwritten with unrelated content, at once or over several days, as
-    /// ransomware does. The last backup before the loss is held until you clear the finding.
+    /// A large share of a source's items was overwritten with unrelated content, at once or over several days.
+    /// Ransomware causes this. The last backup before the loss is held until you clear the finding.
     MASS_OVERWRITE = "source-mass-overwrite", Warning, ByPerson,
         "compare the held backup with the newest one using `strongroom backup diff`. If the change was not intended, \
          restore the held backup with `strongroom restore --point ID`. Then release it with `strongroom finding clear`";

@@ -42,7 +42,7 @@ impl Incident {
         };
         let message = format!("{loss}; {label}: {}", held.join(", "));
         let held_points = self.backups.iter().copied().collect();
-        v1::Finding { held_points, ..findings::raise(self.kind(), source, message) }
+        findings::raise_holding(self.kind(), source, message, held_points)
     }
 
     /// Replaces each pruned backup with its nearest neighbors among the `stored` ones.
@@ -132,8 +132,8 @@ impl Engine {
         let outdated = self.loss.incidents().filter(|(_, incident)| !incident.is_current);
         let raise: Vec<v1::Finding> =
             outdated.map(|(source, it)| it.finding(&self.config.cluster, source)).collect();
-        for v1::Finding { kind, subject, message, .. } in &raise {
-            tracing::warn!(source = subject, finding = kind, "{message}");
+        for finding in &raise {
+            tracing::warn!(source = finding.subject, finding = finding.kind, "{}", finding.message);
         }
         self.tell(raise, Vec::new()).await?;
         for (_, incident) in self.loss.incidents() {
