@@ -320,7 +320,7 @@ async fn slow_mass_deletion_survives_retention_and_restore_names_it() {
     assert_eq!(agent.cli.json(&arguments).await["held_backups"], Value::Null);
     assert_eq!(count_files(&to), 20);
 
-    for kind in [DELETION, "source-emptied", "source-keys-gone"] {
+    for kind in [DELETION, "source-emptied"] {
         clear(&agent, kind, "directory").await;
     }
     agent.backup().await;
