@@ -104,6 +104,7 @@ fn findings_are_made_of_their_entries() {
         "coordinator/src/service/backup.rs",
         "coordinator/src/service/convert.rs",
         "coordinator/src/service/fleet.rs",
+        "coordinator/src/service/lists.rs",
     ];
     let sources = sources();
     for (path, text) in &sources {
