@@ -209,7 +209,7 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
         lost.assert_refused(&format!("{asked:?}"), Code::NothingMatches, &[&last]);
     }
     let other = restore(&agent, &server, &["--include", "secret/db", "-n", "shop"]).await;
-    other.assert_refused("another name", Code::NothingMatches, &["it has core/Secret/shop/db"]);
+    assert_eq!(outcome(&other.success().json(), "core/Secret/shop/db"), "unchanged");
     let kek = kek.to_str().expect("UTF-8");
     let ask = ["backup", "history", "cm", "app", "-n", "shop", "--cluster", &agent.cluster];
     let history = agent.cli.json(&[&ask[..], &["--kek", kek]].concat()).await;
