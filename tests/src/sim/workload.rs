@@ -152,6 +152,9 @@ pub async fn back_up(
                 oracle.acknowledged(&site.cluster, &point, content);
                 if has_holds && random.u8(0..6) == 0 {
                     let moved = move_hold(&client, held.replace(point.sequence), &point).await;
+                    if moved == Err(Code::InvalidArgument) {
+                        oracle.fail("a finding with a hold was rejected");
+                    }
                     trace.note(format!(
                         "a finding holds {}@{}: {moved:?}",
                         site.cluster, point.sequence
@@ -183,6 +186,7 @@ async fn move_hold(
         subject: sequence.to_string(),
         severity: v1::Severity::Warning.into(),
         message: "simulated data loss".to_owned(),
+        remedy: "none".to_owned(),
         held_points: vec![sequence],
         ..v1::Finding::default()
     };
