@@ -23,7 +23,7 @@ async fn warnings_reach_json_for_objects_lists_and_errors() {
 
     let failed = cli.run(&["cluster", "enroll", "Not A Name", "--label", "env==prod"]).await;
     let report: Value = serde_json::from_str(&failed.stderr).expect("one JSON object");
-    assert!(report["error"].is_object() && warnings(&report).len() == 1, "{report}");
+    assert!(report["error"].is_object() && warnings(&report)[0].contains("env==prod"), "{report}");
 
     for flag in ["--act", "--actor", "--cluster"] {
         let listed = cli.run(&["audit", "list", flag, "nosuch"]).await.success();
