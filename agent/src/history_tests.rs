@@ -208,7 +208,14 @@ fn history_compares_points_of_one_base_by_their_deltas_alone() {
 fn a_points_items_are_its_bases_without_the_removed_and_with_its_own() {
     let part = |info: &PointInfo, items: Items| {
         let (claims, signer) = (Claims::expected(info), SigningPublicKey::from_bytes([3; 32]));
-        Ok(Part { claims, signer, predecessor: BundleId::ZERO, proofs: Vec::new(), items })
+        Ok(Part {
+            claims,
+            signer,
+            predecessor: BundleId::ZERO,
+            proofs: Vec::new(),
+            items,
+            metadata: Default::default(),
+        })
     };
     let (full, delta, lost) = (info(1, 1, 1, None), info(2, 1, 2, Some(1)), info(3, 1, 3, Some(4)));
     let parts = HashMap::from([
