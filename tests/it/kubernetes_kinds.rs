@@ -165,13 +165,22 @@ async fn kubernetes_kinds_in_agent_config_use_kubectl_names() {
     agent.kill();
     let config = std::fs::read_to_string(agent.config()).expect("read");
     let config = config.replace("\"configmaps\"", "\"cm\"").replace("on_change = false", "");
-    std::fs::write(agent.config(), config).expect("written");
+    let controller = "[[sources.controllers]]\nname = \"web\"\nworkload = \"deploy/dock/web\"\n\
+                      objects = [\"core/Secret/dock/one\", \"core/Secret/dock/typo\"]\n";
+    std::fs::write(agent.config(), config + controller).expect("written");
     agent.start().await;
     let mouse =
         json!({"apiVersion": "zoo.example.com/v1", "kind": "Mouse", "metadata": {"name": "two"}});
     server.create("/apis/zoo.example.com/v1/namespaces/dock/mice", &mouse).await;
     let expected = ["core/Secret/dock/one", MOUSE, "zoo.example.com/Mouse/dock/two"];
     until_so("the change is backed up", async || in_dock(&agent).await == expected).await;
+    let skipped =
+        || std::fs::read_to_string(agent.directory().join("skipped.txt")).unwrap_or_default();
+    until_so("the controller's mistyped pattern is reported", async || {
+        skipped().contains("controllers.objects: core/Secret/dock/typo")
+    })
+    .await;
+    assert!(!skipped().contains("dock/one"), "{}", skipped());
     let is_reported =
         async || finding_kinds(&agent).await.contains(&"source-kind-excluded".to_owned());
     until_so("the dropped kind is reported", is_reported).await;

@@ -99,6 +99,7 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
         status: table.patterns("status", &keys.status),
         labels: keys.labels.unwrap_or_default(),
         everything: keys.everything,
+        controller_patterns: controllers::config::explicit_patterns(&keys.controllers),
         ..Policy::default()
     };
     let on_change = keys.on_change;
@@ -129,6 +130,7 @@ impl Settings for KubernetesConfig {
             status,
             labels,
             everything,
+            controller_patterns: _,
             literal_words: _,
             looked_up_namespaces: _,
         } = policy;

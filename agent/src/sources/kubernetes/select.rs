@@ -55,6 +55,8 @@ pub struct Policy {
     pub labels: String,
     /// Also what the cluster makes by itself.
     pub everything: bool,
+    /// The controllers' patterns that the config sets explicitly, each with its key.
+    pub controller_patterns: Vec<(&'static str, Patterns)>,
     /// Patterns that name a namespace, and so are not read as kinds. Set by [`Policy::resolve`].
     pub literal_words: BTreeSet<String>,
     /// The namespaces that [`Policy::resolve`] looks up, which needs RBAC permission.

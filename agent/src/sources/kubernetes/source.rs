@@ -205,7 +205,7 @@ impl KubernetesSource {
 
     /// Reports each pattern and label selector of the config that matches nothing.
     fn unmatched_filters(&self, found: &Inventory) -> Troubles {
-        let Policy { selection, keys, status, labels, .. } = self.policy();
+        let Policy { selection, keys, status, labels, controller_patterns, .. } = self.policy();
         let mut used = found.used_excludes.clone();
         used.extend(self.config.configured_excludes..selection.exclude.globs().len());
         // An excluded kind is never listed.
@@ -213,9 +213,12 @@ impl KubernetesSource {
             used.extend(selection.exclude.find(kind.to_string().as_bytes()).0);
         }
         let mut troubles = unmatched(&found.entries, selection, keys, &used);
-        for number in status.unmatched(found.entries.iter().map(|entry| &entry.path[..])) {
-            let pattern = format!("status: {}", status.globs()[number]);
-            troubles.push((Trouble::PATTERN_UNUSED, pattern.into_bytes()));
+        let of_controllers = controller_patterns.iter().map(|(key, patterns)| (*key, patterns));
+        for (key, patterns) in of_controllers.chain([("status", status)]) {
+            for number in patterns.unmatched(found.entries.iter().map(|entry| &entry.path[..])) {
+                let pattern = format!("{key}: {}", patterns.globs()[number]);
+                troubles.push((Trouble::PATTERN_UNUSED, pattern.into_bytes()));
+            }
         }
         if !labels.is_empty() && found.entries.iter().all(|entry| entry.path == CLUSTER_ITEM) {
             troubles.push((Trouble::PATTERN_UNMATCHED, format!("labels: {labels}").into_bytes()));

@@ -22,6 +22,14 @@ pub(crate) struct RawController {
     auto_restore: AutoRestore,
 }
 
+/// The `objects` and `defaults` that the config sets. A vendor's own patterns may match nothing.
+pub(crate) fn explicit_patterns(raw: &[RawController]) -> Vec<(&'static str, Patterns)> {
+    let keys = raw.iter().flat_map(|raw| {
+        [("controllers.objects", &raw.objects), ("controllers.defaults", &raw.defaults)]
+    });
+    keys.filter_map(|(key, globs)| Some((key, Patterns::new(globs.as_ref()?).ok()?))).collect()
+}
+
 pub(crate) fn check(
     raw: Vec<RawController>,
     on_change: bool,
