@@ -239,7 +239,8 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     watchers.fires("ClusterNotBackedUp", &of_harbour).await;
     watchers.fires("AgentSilent", &of_harbour).await;
     watchers.fires("SnapshotTooOld", &[]).await;
-    watchers.shows(("fleet/Not backed up", 0), &[], 1.0).await;
+    // The only backup of the second cluster is empty, which does not count.
+    watchers.shows(("fleet/Not backed up", 0), &[], 2.0).await;
     std::fs::create_dir_all(&snapshots).expect("made");
     let is_empty = [("member_cluster", "mill"), ("kind", "source-empty")];
     watchers.fires("FindingWarning", &is_empty).await;

@@ -399,5 +399,5 @@ async fn bucket_that_refuses_is_waited_for_with_pauses_and_few_lines() {
     let (done, ()) = tokio::join!(now, outage);
     let said = done.success().stderr;
     assert!(said.contains(WAITS) && said.contains("quota"), "{said}");
-    assert_eq!(said.matches("<Error>").count(), 1, "the store's words are told once: {said}");
+    assert_eq!(said.matches("QuotaExceeded").count(), 1, "the store's words are told once: {said}");
 }

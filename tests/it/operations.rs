@@ -611,6 +611,7 @@ fn operations_every_page_is_followed_by_a_test() {
         "kubernetes_lost.rs",
         "loss.rs",
         "neuvector_lost.rs",
+        "rolled_back.rs",
         "vault_kubevault.rs",
     ]
     .map(source)

@@ -234,8 +234,8 @@ mod tests {
         assert!(raise[0].message.starts_with("2 items could not be read"));
         assert!(raise[2].message.starts_with("1 pattern that says"), "{}", raise[2].message);
         assert!(raise.iter().all(|f| !f.message.contains("secret") && !f.remedy.is_empty()));
-        // All kinds but two of two sources, less those raised; those two a person clears.
-        assert_eq!(clear.len(), 2 * (Trouble::all().count() - 2) - raise.len());
+        // Every kind for both sources, except those raised and the three that only a user clears.
+        assert_eq!(clear.len(), 2 * (Trouble::all().count() - 3) - raise.len());
         assert_eq!(
             unproved(&troubles, "conf").as_deref(),
             Some("2 unreadable, 1 changed while read")

@@ -130,8 +130,8 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
 
 async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
     check_cluster_name(&arguments.name).map_err(|error| CliError::usage(error.to_string()))?;
-    let signing_key: SigningPublicKey = key_files::signing_public(&arguments.signing_key)?;
     let labels = label::from_flags(&arguments.labels, &context.screen)?;
+    let signing_key: SigningPublicKey = key_files::signing_public(&arguments.signing_key)?;
     let (operator, client) = operator::connect(context)?;
     let mut heads = KnownHeads::load(&operator.pins)?;
     let request = v1::RegisterClusterRequest {

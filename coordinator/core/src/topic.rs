@@ -1,6 +1,6 @@
 //! How coordinators speak of a finding: by its kind, which says how bad it is and what helps, and by whose it is.
 
-use proto_types::{ClusterId, FindingKind, NodeId, Severity};
+use proto_types::{ClusterId, FindingKind, NodeId, Sequence, Severity};
 
 use crate::command::{ClearFinding, Command, RaiseFinding};
 use crate::rows::{Finding, FindingKey, Scope};
@@ -92,6 +92,11 @@ impl RaiseFinding {
     #[must_use]
     pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
         Self { remedy: remedy.into(), ..self }
+    }
+
+    /// The same finding, holding these backups while it is open.
+    pub(crate) fn holding(self, held: Vec<Sequence>) -> Self {
+        Self { held, ..self }
     }
 }
 

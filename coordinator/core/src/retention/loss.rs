@@ -143,6 +143,6 @@ impl State {
         );
         let mut held = vec![largest.sequence, last_good.sequence];
         held.dedup();
-        Some((RaiseFinding { held, ..topic.raise(message) }, first_loss))
+        Some((topic.raise(message).holding(held), first_loss))
     }
 }

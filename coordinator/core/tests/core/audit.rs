@@ -282,6 +282,7 @@ fn audit_table_of_acts_is_total_and_frozen() {
         ("apply-policy", "set_policies", "always"),
         ("label-cluster", "set_labels", "always"),
         ("remove-points", "remove_points", "always"),
+        ("record-manual-snapshot", "record_manual_snapshot", "refused"),
         ("record-agent", "record_agent", "refused"),
         ("acknowledge-erasure", "acknowledge_erasure", "always"),
         ("rotate-authority", "succeed_authority", "always"),
