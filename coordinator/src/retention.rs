@@ -55,7 +55,7 @@ pub(crate) async fn bring_first(config: &Config, raft: &RaftNode) -> Result<(), 
     raft.propose_here(core_request(None, command)).await.map(drop)
 }
 
-/// What the leader remembers about one cluster.
+/// The leader's read-back state for one cluster.
 #[derive(Debug, Clone, Copy)]
 struct Progress {
     budget: ReadBudget,
@@ -205,7 +205,7 @@ impl ClusterWork<'_> {
         self.read_back(&state, &[run], &mut BTreeSet::new()).await.map(drop)
     }
 
-    /// Prunes all that is due, in as many log entries as it takes.
+    /// Prunes every backup that is due, in as many log entries as it takes.
     async fn prune(&mut self) -> Result<(), ApiError> {
         let (raft, cluster) = (&self.shared.raft, self.cluster);
         let now = times(self.shared).await;

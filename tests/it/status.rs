@@ -39,7 +39,7 @@ async fn status_says_one_sentence_first_and_soon_who_does_not_answer() {
         Some(screen(&[]).await.0).filter(|done| done.exit == 0).map(|done| done.stdout)
     })
     .await;
-    assert!(text.starts_with("all 2 clusters can") && text.contains(&absent), "{text}");
+    assert!(text.starts_with("all 2 clusters have") && text.contains(&absent), "{text}");
 
     fleet.node_mut(2).kill();
     let hangs =
