@@ -176,6 +176,13 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
             );
             cli.json(&clear).await;
         }
+        // Level 7 agents also place a timed hold, which outlasts the finding.
+        let holds = cli.json(&["backup", "holds"]).await;
+        let mut holds = holds.as_array().expect("a list").iter();
+        if let Some(hold) = holds.find(|hold| hold["point"] == format!("{cluster}@1")) {
+            assert!(hold["finding"].is_null() && cluster != "cluster-0", "{hold}");
+            continue;
+        }
         until_so("the released backup is pruned", async || {
             !numbers(cli, cluster).await.contains(&1)
         })

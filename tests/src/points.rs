@@ -183,6 +183,13 @@ pub async fn backup(fleet: &Fleet, agent: &mut Agent, every: usize) -> Tally {
             }
         };
         newest = newest.max(acknowledged.unwrap_or(0));
+        // strace can exit before the agent does, whose socket would then pass for the next agent's.
+        let (socket, lock) = (agent.directory().join("agent.sock"), agent.directory().join("lock"));
+        until_so("the traced agent has exited", async || {
+            let is_unlocked = std::fs::File::open(&lock).is_ok_and(|file| file.try_lock().is_ok());
+            is_unlocked && std::os::unix::net::UnixStream::connect(&socket).is_err()
+        })
+        .await;
         agent.start().await;
         let next = agent.backup().await;
         assert!(next >= newest, "{next} after {newest}, killed before {killed:?}");

@@ -188,6 +188,12 @@ impl Story<'_> {
     /// The first point, by its time, to OUT.
     async fn restore_first(&mut self, first: &Point, out: &Path, original: &Tree) -> Result<()> {
         self.narrator.begin("restoring the first point by its time");
+        if original.is_empty() {
+            std::fs::create_dir_all(out).map_err(|error| CliError::io("create", out, &error))?;
+            return self
+                .narrator
+                .say("the source was empty, so the first backup has nothing to restore");
+        }
         let cluster = self.cluster.name.clone();
         let selection = ["--cluster", &cluster, "--at", &first.committed].map(OsStr::new);
         self.restore(&selection, out, OpenWith::Kek, original).await?;
