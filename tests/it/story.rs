@@ -75,7 +75,12 @@ async fn story_once_on_a_nasty_directory() {
 }
 
 #[tokio::test]
-async fn story_once_on_an_empty_directory() {
+async fn story_once_refuses_an_empty_directory() {
     let directory = TempDir::new().expect("a directory can be made");
-    tell(directory.path()).await;
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let (source, out, data) = (path("source"), path("out"), path("state"));
+    std::fs::create_dir(&source).expect("made");
+    let arguments = ["dev", "--once", "--source", &source, "--restore-to", &out, "--data", &data];
+    let done = tests::Cli::alone().run(&arguments).await;
+    done.assert_refused("an empty source", proto_types::Code::NothingMatches, &[]);
 }

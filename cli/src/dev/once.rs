@@ -59,6 +59,14 @@ impl Once {
                 .with_remedy("give a directory elsewhere"));
             }
         }
+        if std::fs::read_dir(&source).is_ok_and(|mut entries| entries.next().is_none()) {
+            let message = format!(
+                "{} is empty, so there is nothing to back up and restore",
+                agent::shown::path(&source)
+            );
+            return Err(CliError::new(Code::NothingMatches, message)
+                .with_remedy("pass a directory that contains files to --source"));
+        }
         let is_empty = std::fs::read_dir(&out).map_or(true, |mut entries| entries.next().is_none());
         if !is_empty || (out.exists() && !out.is_dir()) {
             return Err(CliError::new(
@@ -188,12 +196,6 @@ impl Story<'_> {
     /// The first point, by its time, to OUT.
     async fn restore_first(&mut self, first: &Point, out: &Path, original: &Tree) -> Result<()> {
         self.narrator.begin("restoring the first point by its time");
-        if original.is_empty() {
-            std::fs::create_dir_all(out).map_err(|error| CliError::io("create", out, &error))?;
-            return self
-                .narrator
-                .say("the source was empty, so the first backup has nothing to restore");
-        }
         let cluster = self.cluster.name.clone();
         let selection = ["--cluster", &cluster, "--at", &first.committed].map(OsStr::new);
         self.restore(&selection, out, OpenWith::Kek, original).await?;
