@@ -101,6 +101,7 @@ fn dev_does_not_take_over_a_directory_or_touch_a_target() {
     let directory = tempfile::tempdir().unwrap();
     let at = |name: &str| directory.path().join(name);
     std::fs::create_dir_all(at("source")).unwrap();
+    std::fs::write(at("source/config.yaml"), "replicas: 3").unwrap();
     std::fs::create_dir_all(at("mine")).unwrap();
     std::fs::write(at("mine/thesis"), "precious").unwrap();
     for (out, data, code, said) in [
