@@ -18,6 +18,7 @@ pub mod home;
 pub mod inspect;
 mod key_notices;
 mod key_orders;
+pub mod label_selector;
 mod local;
 mod meant;
 mod notes;

@@ -214,7 +214,7 @@ async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
         (&["--cluster", "quay"][..], Code::WrongKey, "quay"),
         (&["--cluster", "dock,mole"], Code::ClusterNotFound, "mole"),
         (&["--selector", "env=prd"], Code::NothingMatches, "env=prd"),
-        (&["--selector", "env!=prod"], Code::InvalidArgument, "is no label"),
+        (&["--selector", "env in prod"], Code::InvalidArgument, "invalid label selector"),
         (&["--cluster", "dock", "--source", "vault"], Code::NothingMatches, "--source vault"),
         (&["--since", "1h ago", "--until", "2h ago"], Code::InvalidArgument, "before --since"),
     ] {

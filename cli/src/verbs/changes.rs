@@ -18,8 +18,8 @@ use super::opening::{PointKey, SeveralKeyArgs};
 use super::past::{Fleet, ItemArgs, LineArgs, Past};
 use crate::context::Context;
 use crate::error::{CliError, Result};
-use crate::label_choice;
 use crate::output::count;
+use crate::selector::Selector;
 use crate::when::Sense;
 use view::ChangesView;
 
@@ -99,7 +99,7 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
     if until.is_some_and(|until| until < since) {
         return Err(CliError::usage("--until is before --since"));
     }
-    let labels = label_choice::read("--selector", &arguments.selector)?;
+    let labels = Selector::parse("--selector", &arguments.selector)?;
     let keys = arguments.keys.read()?;
     let fleet = Fleet::connect(context)?;
     let clusters = chosen(arguments, &labels, fleet.clusters().await?)?;
@@ -136,7 +136,7 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
 /// The clusters that are asked for; never none.
 fn chosen(
     arguments: &ChangesArgs,
-    labels: &label_choice::LabelChoice,
+    labels: &Selector,
     mut all: Vec<v1::Cluster>,
 ) -> Result<Vec<v1::Cluster>> {
     let remedy = "`strongroom cluster list` shows the clusters and their labels";
@@ -147,7 +147,7 @@ fn chosen(
     }
     all.retain(|cluster| {
         (arguments.cluster.is_empty() || arguments.cluster.contains(&cluster.name))
-            && label_choice::takes(labels, |key| cluster.labels.get(key))
+            && labels.matches(|key| cluster.labels.get(key))
     });
     let words = match labels.is_empty() {
         _ if !all.is_empty() => return Ok(all),

@@ -38,10 +38,10 @@ fn restore_selects_one_point_in_one_way() {
         (&["--cluster", "a", "--context", "b"], "cannot be used with"),
         (&["--cluster", "a", "--kubeconfig", "f"], "cannot be used with '--to'"),
         (&["--cluster", "a", "--socket", "s"], "cannot be used with '--to'"),
-        (&["--cluster", "a", "--label", "x=1", "--label", "x=2"], "x is there twice"),
-        (&["--cluster", "a", "--label", "x=1,x==2"], "x is there twice"),
-        (&["--cluster", "a", "--label", "x!=1"], "is no label"),
-        (&["--cluster", "a", "--label", "x in (1,2)"], "is no label"),
+        (&["--cluster", "a", "--label", "x=1", "--label", "x=2"], "x cannot be both"),
+        (&["--cluster", "a", "--label", "x=1,x==2"], "x cannot be both"),
+        (&["--cluster", "a", "--label", "x>1"], "invalid label selector"),
+        (&["--cluster", "a", "--label", "x in (1,2"], "invalid label selector"),
     ] {
         let ran = restore(words);
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);

@@ -1,13 +1,12 @@
 //! Choosing objects by what Kubernetes knows of them: kind, namespace and labels. Pure.
 
-use std::collections::BTreeMap;
-
 use bundle::{Item, ItemKind};
 use serde_json::Value;
 
 use super::catalog::KindCatalog;
 use super::decide::is_of;
 use super::name::ObjectName;
+use crate::label_selector::LabelSelector;
 use crate::restore::Filter;
 
 /// Objects of some kinds, namespaces and labels. What is no object is not among them.
@@ -17,8 +16,8 @@ pub struct ObjectFilter {
     pub kinds: Vec<String>,
     /// Namespaces whose objects are taken, and which themselves are; empty: all, and what has none.
     pub namespaces: Vec<String>,
-    /// Labels that objects must have; a value, or any.
-    pub labels: BTreeMap<String, Option<String>>,
+    /// The selector that objects must match.
+    pub labels: LabelSelector,
     /// The names of the kinds in the backup.
     pub catalog: KindCatalog,
 }
@@ -47,9 +46,9 @@ impl Filter for ObjectFilter {
 
     fn takes(&self, content: &[u8]) -> bool {
         let object: Value = serde_json::from_slice(content).unwrap_or_default();
-        self.labels.iter().all(|(key, value)| {
-            let found = object["metadata"]["labels"][key].as_str();
-            found.is_some_and(|found| value.as_ref().is_none_or(|value| value == found))
+        self.labels.matches(|key| match &object["metadata"]["labels"][key] {
+            Value::String(value) => Some(value),
+            _ => None,
         })
     }
 

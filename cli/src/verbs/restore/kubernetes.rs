@@ -104,7 +104,7 @@ impl KubernetesArgs {
                  pod,service,deploy,statefulset,daemonset,cronjob,job,hpa",
             ));
         }
-        let labels = crate::label_choice::read("--label", &self.label)?;
+        let labels = (*crate::selector::Selector::parse("--label", &self.label)?).clone();
         let (kinds, namespaces) = (self.kind.clone(), self.namespace.clone());
         let filter = ObjectFilter { kinds, namespaces, labels, catalog };
         Ok((!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn Filter>))
