@@ -20,7 +20,7 @@ use crate::{dev, exit_codes, output};
 #[derive(Debug, Parser)]
 #[command(
     name = "strongroom",
-    version,
+    version = about::version_text(),
     after_help = exit_codes::HELP,
     subcommand_required = true,
     arg_required_else_help = true
@@ -53,8 +53,9 @@ pub struct Global {
         value_name = "DIR"
     )]
     pub operator_dir: Option<PathBuf>,
-    /// `table` for people or `json` for programs
+    /// Output format: table, wide, json or yaml
     #[arg(
+        short,
         long,
         global = true,
         help_heading = COMMON,
@@ -94,8 +95,20 @@ pub struct Global {
 pub enum Format {
     /// For people.
     Table,
+    /// Tables with additional columns.
+    Wide,
     /// For programs; stable.
     Json,
+    /// The same data as JSON.
+    Yaml,
+}
+
+impl Format {
+    /// Whether this is JSON or YAML.
+    #[must_use]
+    pub const fn is_structured(self) -> bool {
+        matches!(self, Self::Json | Self::Yaml)
+    }
 }
 
 /// Form of the log.
@@ -272,9 +285,17 @@ fn refused(error: &clap::Error, arguments: &[OsString]) -> Parsed {
 
 /// The form that a command line asks for although it is not valid as a whole.
 fn wanted_format(arguments: &[OsString]) -> Format {
-    let json = arguments.windows(2).any(|pair| pair[0] == "--output" && pair[1] == "json")
-        || arguments.iter().any(|argument| argument == "--output=json");
-    if json { Format::Json } else { Format::Table }
+    let words = arguments.iter().map(|word| word.to_str().unwrap_or_default());
+    let mut words = words.take_while(|word| *word != "--");
+    let mut name = std::env::var("STRONGROOM_OUTPUT").ok();
+    while let Some(word) = words.next() {
+        let value = match word {
+            "--output" | "-o" => words.next(),
+            _ => ["--output=", "-o=", "-o"].into_iter().find_map(|flag| word.strip_prefix(flag)),
+        };
+        name = value.map(str::to_owned).or(name);
+    }
+    name.and_then(|name| Format::from_str(&name, false).ok()).unwrap_or(Format::Table)
 }
 
 #[cfg(test)]

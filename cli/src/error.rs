@@ -165,7 +165,7 @@ impl CliError {
             code => usual_remedy(code),
         });
         let shown = match format {
-            Format::Table => match remedy {
+            Format::Table | Format::Wide => match remedy {
                 // A whole page of help needs no label.
                 Some(remedy) if remedy.starts_with('\n') => {
                     format!("error[{}]: {}\n{remedy}", self.code, plain(&self.message))
@@ -175,7 +175,8 @@ impl CliError {
                 }
                 None => format!("error[{}]: {}\n", self.code, plain(&self.message)),
             },
-            Format::Json => {
+            // `output::final_report` converts it to YAML after adding the warnings.
+            Format::Json | Format::Yaml => {
                 let mut error = json!({ "code": self.code.as_str(), "message": self.message });
                 if let Some(remedy) = remedy {
                     error["remedy"] = remedy.into();

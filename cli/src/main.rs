@@ -62,7 +62,7 @@ fn start(cli: Cli) -> Result<()> {
 
 fn end(result: Result<()>, format: Format) -> ExitCode {
     let error = result.err();
-    if let Some(text) = final_report(error.as_ref().and_then(|error| error.render(format))) {
+    if let Some(text) = final_report(error.as_ref(), format) {
         // There is nobody left to tell that standard error is closed.
         let _ = Log.write_all(text.as_bytes());
     }

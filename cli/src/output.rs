@@ -3,12 +3,13 @@
 
 mod fit;
 mod warnings;
+mod yaml;
 
 pub use proto_types::count;
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
-pub use warnings::final_report;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::shown::{plain, plain_json, plain_lines};
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
@@ -28,6 +29,35 @@ const WARNING_PREFIX: &str = "warning: ";
 /// Longer lines of prose are hard to read.
 const WIDE: u16 = 100;
 
+/// Whether `-o wide` was given. Shared by the whole process, like standard output.
+static WIDE_OUTPUT: AtomicBool = AtomicBool::new(false);
+/// Whether standard output already has a YAML document.
+static YAML_STARTED: AtomicBool = AtomicBool::new(false);
+
+/// Whether `-o wide` asks for details that tables hide by default.
+#[must_use]
+pub fn is_wide() -> bool {
+    WIDE_OUTPUT.load(Ordering::Relaxed)
+}
+
+/// Returns what to print before the next YAML document on standard output.
+fn yaml_separator() -> &'static str {
+    if YAML_STARTED.swap(true, Ordering::Relaxed) { "---\n" } else { "" }
+}
+
+/// Returns the final text for standard error: the error, if any, and the warnings that are still queued.
+#[must_use]
+pub fn final_report(error: Option<&CliError>, format: Format) -> Option<String> {
+    let report = warnings::final_report(error.and_then(|error| error.render(format)))?;
+    Some(match format {
+        // JSON is valid YAML too.
+        Format::Yaml => {
+            format!("{}{}", yaml_separator(), yaml::from_json(&report).unwrap_or(report))
+        }
+        _ => report,
+    })
+}
+
 /// Standard output and error as a verb sees them.
 #[derive(Debug, Clone, Copy)]
 pub struct Screen {
@@ -39,19 +69,14 @@ impl Screen {
     /// The process's own, in this form. Progress bars only for people at a terminal.
     #[must_use]
     pub fn of_process(format: Format) -> Self {
-        Self { format, progress: format == Format::Table && std::io::stderr().is_terminal() }
+        WIDE_OUTPUT.fetch_or(format == Format::Wide, Ordering::Relaxed);
+        Self { format, progress: !format.is_structured() && std::io::stderr().is_terminal() }
     }
 
-    /// The form asked for.
-    #[must_use]
-    pub const fn format(&self) -> Format {
-        self.format
-    }
-
-    /// Whether programs read this.
+    /// Whether the output is JSON or YAML.
     #[must_use]
     pub fn is_json(&self) -> bool {
-        self.format == Format::Json
+        self.format.is_structured()
     }
 
     /// Prints text. Whatever in it would drive a terminal is escaped here at the latest; what comes
@@ -93,12 +118,21 @@ impl Screen {
         self.text(&format!("{line}\n"))
     }
 
-    /// Prints a value as one line of JSON. An object also gets the queued warnings.
+    /// Prints a value as one line of JSON, or as a YAML document. An object also gets the queued warnings.
     ///
     /// # Errors
     /// As [`Screen::text`].
     pub fn json(&self, value: &impl Serialize) -> Result<()> {
-        self.line(&plain_json(&warnings::attach(to_json(value)?)))
+        self.document(&warnings::attach(to_json(value)?))
+    }
+
+    fn document(&self, json: &str) -> Result<()> {
+        let json = plain_json(json);
+        if self.format != Format::Yaml {
+            return self.line(&json);
+        }
+        let yaml = yaml::from_json(&json).map_err(encoding_error)?;
+        self.text(&format!("{}{yaml}", yaml_separator()))
     }
 
     /// Like [`Screen::show`], for backed-up data such as a Vault secret: never adds a `warnings` field.
@@ -110,10 +144,7 @@ impl Screen {
         value: &T,
         text: impl FnOnce(&T) -> String,
     ) -> Result<()> {
-        match self.format {
-            Format::Json => self.line(&plain_json(&to_json(value)?)),
-            Format::Table => self.text(&text(value)),
-        }
+        if self.is_json() { self.document(&to_json(value)?) } else { self.text(&text(value)) }
     }
 
     /// Prints `value` for programs, or what `people` writes for people.
@@ -121,10 +152,7 @@ impl Screen {
     /// # Errors
     /// As [`Screen::text`].
     pub fn show<T: Serialize>(&self, value: &T, people: impl FnOnce(&T) -> String) -> Result<()> {
-        match self.format {
-            Format::Json => self.json(value),
-            Format::Table => self.text(&people(value)),
-        }
+        if self.is_json() { self.json(value) } else { self.text(&people(value)) }
     }
 
     /// As [`Screen::show`], of a value that holds secrets: leaves no copy of it in memory, nor in
@@ -142,18 +170,21 @@ impl Screen {
             CliError::new(Code::LocalIo, format!("cannot write to standard output: {error}"))
         };
         let mut json = Zeroizing::new(Vec::with_capacity(SECRET_BYTES_MAX));
-        let text;
-        let bytes = match self.format {
-            Format::Json => {
-                serde_json::to_writer(&mut *json, value)
-                    .map_err(|error| failed(std::io::Error::from(error)))?;
-                json.push(b'\n');
+        let mut text;
+        let bytes = if self.is_json() {
+            serde_json::to_writer(&mut *json, value).map_err(encoding_error)?;
+            json.push(b'\n');
+            if self.format == Format::Yaml {
+                text = Zeroizing::new(String::with_capacity(2 * SECRET_BYTES_MAX));
+                text.push_str(yaml_separator());
+                yaml::write(&String::from_utf8_lossy(&json), &mut text).map_err(encoding_error)?;
+                text.as_bytes()
+            } else {
                 &json[..]
             }
-            Format::Table => {
-                text = people(value);
-                text.as_bytes()
-            }
+        } else {
+            text = people(value);
+            text.as_bytes()
         };
         let out = std::io::stdout().as_fd().try_clone_to_owned().map_err(failed)?;
         File::from(out).write_all(bytes).map_err(failed)
@@ -168,7 +199,7 @@ impl Screen {
     /// Prints a hint or a progress message on standard error. JSON output omits it, unless it starts with
     /// `warning: `, which makes it a [warning](Screen::warn).
     pub fn note(&self, line: &str) {
-        if self.format == Format::Table {
+        if !self.is_json() {
             // A note nobody can read is not worth failing for.
             let _ = writeln!(std::io::stderr().lock(), "{}", plain(line));
         } else if let Some(message) = line.strip_prefix(WARNING_PREFIX) {
@@ -201,9 +232,11 @@ impl Screen {
 }
 
 fn to_json(value: &impl Serialize) -> Result<String> {
-    serde_json::to_string(value).map_err(|error| {
-        CliError::new(Code::Internal, format!("cannot encode the result as JSON: {error}"))
-    })
+    serde_json::to_string(value).map_err(encoding_error)
+}
+
+fn encoding_error(error: serde_json::Error) -> CliError {
+    CliError::new(Code::Internal, format!("cannot encode the result: {error}"))
 }
 
 /// A table with a head and without lines, as `kubectl` prints them.
@@ -212,6 +245,8 @@ pub struct Rows {
     cells: Vec<Vec<String>>,
     /// For each of `cells`, the lines to print below it.
     details: Vec<String>,
+    /// For each column that `push` takes, whether it is printed.
+    visible: Vec<bool>,
 }
 
 impl Rows {
@@ -221,12 +256,24 @@ impl Rows {
         Self {
             cells: vec![head.iter().map(|name| (*name).to_owned()).collect()],
             details: vec![String::new()],
+            visible: vec![true; head.len()],
         }
+    }
+
+    /// Hides these columns unless the output is `-o wide`. Call it once, before adding rows, and still push a cell
+    /// for every column.
+    #[must_use]
+    pub fn wide_only(mut self, columns: &[&str]) -> Self {
+        let is_visible = |name: &String| is_wide() || !columns.contains(&name.as_str());
+        self.visible = self.cells[0].iter().map(is_visible).collect();
+        self.cells[0].retain(is_visible);
+        self
     }
 
     /// Adds a row. No cell has a line end of its own, whatever it was made of.
     pub fn push<S: ToString>(&mut self, cells: impl IntoIterator<Item = S>) {
-        let mut row: Vec<String> = cells.into_iter().map(|cell| plain(&cell.to_string())).collect();
+        let cells = cells.into_iter().zip(&self.visible).filter(|(_, visible)| **visible);
+        let mut row: Vec<String> = cells.map(|(cell, _)| plain(&cell.to_string())).collect();
         row.resize(self.cells[0].len(), String::new());
         self.cells.push(row);
         self.details.push(String::new());
@@ -362,6 +409,13 @@ mod tests {
             rows.render_unbroken(),
             "NAME                     POINTS\na\\u{1b}[2J\\nno findings  1\n"
         );
+    }
+
+    #[test]
+    fn wide_columns_are_hidden_by_default() {
+        let mut rows = Rows::new(&["NAME", "EPOCH", "AGE"]).wide_only(&["EPOCH"]);
+        rows.push(["a", "7", "1h"]);
+        assert_eq!(rows.render_unbroken(), "NAME  AGE\na     1h\n");
     }
 
     #[test]

@@ -33,8 +33,7 @@ pub(super) fn attach(json: String) -> String {
 }
 
 /// Returns the final text for standard error: the rendered error, if any, with the remaining warnings.
-#[must_use]
-pub fn final_report(error: Option<String>) -> Option<String> {
+pub(super) fn final_report(error: Option<String>) -> Option<String> {
     let queue = std::mem::take(&mut *QUEUE.lock().unwrap_or_else(PoisonError::into_inner));
     let extended = with_warnings(error.as_deref().unwrap_or("{}\n"), &queue);
     extended.map(|json| plain_json(&json)).or(error)

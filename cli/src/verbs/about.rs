@@ -17,6 +17,17 @@ use crate::error::{CliError, Result};
 use crate::output::count;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// Set by `build.rs`; empty if unknown.
+const COMMIT: &str = env!("VERSION_COMMIT");
+
+/// Returns the version, followed by the commit if it is known.
+pub(crate) const fn version_text() -> &'static str {
+    if COMMIT.is_empty() {
+        VERSION
+    } else {
+        concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("VERSION_COMMIT"), ")")
+    }
+}
 
 /// Arguments of `completion`.
 #[derive(Debug, Args)]
@@ -42,13 +53,15 @@ pub struct ManualArgs {
 #[derive(Serialize)]
 struct VersionView {
     version: &'static str,
+    commit: Option<&'static str>,
     /// The newest that a coordinator of this program can apply.
     level: Level,
 }
 
 pub(crate) fn version(context: &Context) -> Result<()> {
-    let view = VersionView { version: VERSION, level: Level::NEWEST };
-    context.screen.show(&view, |view| format!("strongroom {}\n", view.version))
+    let commit = Some(COMMIT).filter(|commit| !commit.is_empty());
+    let view = VersionView { version: VERSION, commit, level: Level::NEWEST };
+    context.screen.show(&view, |_| format!("strongroom {}\n", version_text()))
 }
 
 pub(crate) fn completion(arguments: &CompletionArgs, context: &Context) -> Result<()> {
