@@ -32,9 +32,9 @@ impl AbsentWatch {
         }
         let points = lacking(state, &absent);
         let message = format!(
-            "on no coordinator: {}, without which {} cannot be restored: {}",
+            "no coordinator has a copy of {}, so {} cannot be restored: {}",
             count(absent.len() as u64, "bundle"),
-            count(points.len() as u64, "recovery point"),
+            count(points.len() as u64, "backup"),
             named(&points)
         );
         (standing != Some(&message)).then(|| finding.raise(message).into())

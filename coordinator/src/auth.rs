@@ -15,7 +15,8 @@ use crate::{revocation, telemetry};
 fn no_certificate() -> ApiError {
     ApiError::new(
         Code::Unauthenticated,
-        "the connection has no client certificate: give certificate and key of this fleet",
+        "the connection has no client certificate; connect with a certificate and key issued for \
+         this fleet",
     )
 }
 
@@ -133,15 +134,17 @@ impl Caller {
         if self.facts.ends <= now {
             return Err(ApiError::new(
                 Code::Unauthenticated,
-                format!("the certificate of {} has ended: connect with a newer one", self.party),
+                format!(
+                    "the certificate of {} has expired; connect with a newer certificate",
+                    self.party
+                ),
             ));
         }
         if self.facts.authority < state.least_authority() {
             return Err(ApiError::new(
                 Code::Unauthenticated,
                 format!(
-                    "the certificate of {} is of an authority that was ended: enrol again with a \
-                     new token",
+                    "the certificate of {} was issued by a retired CA; enroll again with a new token",
                     self.party
                 ),
             ));
@@ -164,8 +167,8 @@ impl Caller {
             return Err(ApiError::new(
                 Code::WrongFleet,
                 format!(
-                    "the certificate is of fleet {}, this is fleet {}: use a certificate of this \
-                     fleet",
+                    "the certificate belongs to fleet {}, but this is fleet {}; use a certificate \
+                     issued for this fleet",
                     identity.fleet.short(),
                     fleet.short()
                 ),
@@ -194,7 +197,7 @@ impl Caller {
     fn refuse(&self, what: &str, needs: &str) -> ApiError {
         ApiError::new(
             Code::PermissionDenied,
-            format!("{} may not {what}: it takes {needs}", self.party),
+            format!("{} may not {what}: this requires {needs}", self.party),
         )
     }
 
@@ -203,7 +206,7 @@ impl Caller {
         match &self.party {
             Party::Coordinator(node) => Ok(*node),
             Party::Agent(_) | Party::Operator { .. } => {
-                Err(self.refuse("call this", "a coordinator's certificate"))
+                Err(self.refuse("call this method", "a coordinator's certificate"))
             }
         }
     }
@@ -233,10 +236,10 @@ impl Caller {
         match &self.party {
             Party::Operator { .. } => Ok(()),
             Party::Agent(own) if *own == cluster => Ok(()),
-            Party::Agent(_) | Party::Coordinator(_) => {
-                Err(self
-                    .refuse("read this cluster's data", "an operator or the cluster's own agent"))
-            }
+            Party::Agent(_) | Party::Coordinator(_) => Err(self.refuse(
+                "read this cluster's data",
+                "a user's certificate or that of the cluster's own agent",
+            )),
         }
     }
 

@@ -41,8 +41,7 @@ impl Authority {
     /// `INVALID_CONFIG` when one cannot be read, or they do not belong together; names the file.
     pub(crate) fn load(files: &AuthorityFiles) -> Result<Self, ApiError> {
         let key = Zeroizing::new(read(&files.key)?);
-        let key =
-            std::str::from_utf8(&key).map_err(|_| invalid(&files.key, "it is no PEM file"))?;
+        let key = std::str::from_utf8(&key).map_err(|_| invalid(&files.key, "not a PEM file"))?;
         let chain = read(&files.certificate)?;
         let intermediate = Intermediate::from_pem(&chain, key)
             .or_else(|error| succession::finish_takeover(files, &chain).ok_or(error))
@@ -149,12 +148,11 @@ fn expiry(state: &State, ends: LogTime, now: LogTime) -> Option<Command> {
         return None;
     }
     let message = match left_ms {
-        0 => "the coordinators' certificate authority has ended: no certificate of this fleet is \
-              accepted any more"
-            .to_owned(),
+        0 => {
+            "the fleet's CA has expired, so none of the fleet's certificates is accepted".to_owned()
+        }
         left => format!(
-            "the coordinators' certificate authority ends in {}, and with it every \
-             certificate of this fleet",
+            "the fleet's CA expires in {}, and all of the fleet's certificates expire with it",
             count(left / DAY_MS, "day")
         ),
     };
@@ -167,10 +165,7 @@ fn read(path: &Path) -> Result<Vec<u8>, ApiError> {
 }
 
 fn invalid(path: &Path, why: &str) -> ApiError {
-    ApiError::new(
-        Code::InvalidConfig,
-        format!("authority: {} cannot be used: {why}", path.display()),
-    )
+    ApiError::new(Code::InvalidConfig, format!("authority: cannot use {}: {why}", path.display()))
 }
 
 #[cfg(test)]

@@ -87,7 +87,7 @@ fn authority_is_recorded_once_and_its_end_is_told_a_year_ahead() {
     let warning = round(&authority, &mut state, year(4).plus_millis(2000));
     assert_eq!(warning, Some(Severity::Warning));
     let (_, finding) = state.findings().next().unwrap();
-    assert!(finding.message.contains("ends in 365 days"), "{}", finding.message);
+    assert!(finding.message.contains("expires in 365 days"), "{}", finding.message);
     assert_eq!(round(&authority, &mut state, year(5)), Some(Severity::Critical));
     // A renewed one clears it.
     let renewed = root.intermediate(FLEET, 0, year(5), &SystemRandom).unwrap();

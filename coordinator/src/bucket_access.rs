@@ -80,12 +80,15 @@ impl Known {
             return Ok(None);
         }
         if said.settings.options.is_empty() {
-            return Err(ApiError::new(Code::InvalidConfig, "the file of credentials names none"));
+            return Err(ApiError::new(
+                Code::InvalidConfig,
+                "the credentials file contains no credentials",
+            ));
         }
         let bucket = Bucket::open(&said.settings, tokio::runtime::Handle::current())
             .map_err(|error| ApiError::new(Code::InvalidConfig, format!("bucket.{error}")))?;
         if self.used.is_some() {
-            tracing::info!(event = "bucket_credentials_changed", %bucket, "other credentials");
+            tracing::info!(event = "bucket_credentials_changed", %bucket, "reloaded the bucket credentials");
         }
         (self.used, self.last) = (Some(said), None);
         self.problem.clear();
@@ -96,7 +99,7 @@ impl Known {
     fn complain(&mut self, error: &ApiError) {
         let problem = error.to_string();
         if problem != self.problem {
-            tracing::warn!(%error, "the bucket's credentials cannot be read: the old ones are used");
+            tracing::warn!(%error, "cannot read the bucket credentials; using the previous ones");
             self.problem = problem;
         }
     }

@@ -65,7 +65,7 @@ pub(crate) async fn keep_own(
                 continue;
             };
             if let Err(error) = raft.propose(core_request(None, command)).await {
-                tracing::debug!(%error, "the end of the certificate is not told yet");
+                tracing::debug!(%error, "cannot update the certificate expiry finding; will retry");
             }
         }
     };
@@ -143,25 +143,27 @@ fn finding(
     let who = match party {
         PartyId::Coordinator(_) => "this coordinator's certificate",
         PartyId::Agent(_) => "the certificate of this cluster's agent",
-        PartyId::Operator(_) => "this operator's certificate",
+        PartyId::Operator(_) => "this user's certificate",
     };
     let message = if is_over {
-        format!("{who} has ended: nobody lets it in any more")
+        format!("{who} has expired and is no longer accepted")
     } else {
-        format!("{who} should have renewed itself by now, and has not")
+        format!("{who} is overdue for automatic renewal")
     };
     let remedy = match party {
         PartyId::Coordinator(_) => {
-            "look for certificate_renewed and for warnings in its log; after its end, \
-             `strongroom fleet renew` on its host, with the recovery key"
+            "check the coordinator's log for certificate_renewed events and warnings. If the \
+             certificate has expired, run `strongroom fleet renew` on its host with the recovery \
+             key"
         }
         PartyId::Agent(_) => {
-            "start the agent and look into its log; after its end, `strongroom cluster enroll NAME \
-             --again`"
+            "start the agent and check its log. If the certificate has expired, run `strongroom \
+             cluster enroll NAME --again`"
         }
         PartyId::Operator(_) => {
-            "any verb of that operator renews it; after its end, `strongroom operator add NAME \
-             --again`, or `operator revoke NAME` if nobody needs it"
+            "run any command as that user to renew the certificate. If it has expired, run \
+             `strongroom operator add NAME --again`; if the user is no longer needed, run \
+             `strongroom operator revoke NAME`"
         }
     };
     Some(finding.raise_as(severity, message).with_remedy(remedy).into())
@@ -185,7 +187,7 @@ mod tests {
         let raised = owed(&state, at(50));
         let [Command::RaiseFinding(finding)] = &raised[..] else { panic!("{raised:?}") };
         assert_eq!((&*finding.key.kind, &*finding.key.subject), ("certificate-expires", "ann"));
-        assert!(finding.message.contains("should have renewed itself"), "{}", finding.message);
+        assert!(finding.message.contains("overdue for automatic renewal"), "{}", finding.message);
         run_at(&mut state, at(50), raised[0].clone());
         assert_eq!(owed(&state, at(51)), []);
         run_at(&mut state, at(52), record(0, at(112)));

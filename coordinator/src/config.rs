@@ -347,12 +347,12 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let place = match path {
             Some(path) => format!("the config file {}", path.display()),
-            None => "the config by environment".to_owned(),
+            None => "the config from environment variables".to_owned(),
         };
         let failed = |problems| ConfigError { place: place.clone(), problems };
         let text = match path {
             Some(path) => InputLimit::CONFIG.read_text(path).map_err(|error| {
-                failed(vec![format!("cannot read it: {error}; give the path of a file")])
+                failed(vec![format!("cannot read the file: {error}; check the path")])
             })?,
             None => String::new().into(),
         };
@@ -370,7 +370,7 @@ impl Config {
             .map_err(|error| vec![place_of("", &error)])
             .and_then(|file| Self::check(file, sections, directory))
             .map_err(|mut problems| {
-                problems.push(format!("(together with {names} of the environment)"));
+                problems.push(format!("(including the environment variables {names})"));
                 failed(problems)
             })
     }
@@ -397,7 +397,7 @@ impl Config {
             let mut bytes = [0; 32];
             if hex::decode_to_slice(text, &mut bytes).is_err() {
                 problems.push(format!(
-                    "fleet.{key}: expected 64 hexadecimal digits, as recovery.pub holds them"
+                    "fleet.{key}: expected 64 hexadecimal digits, as in recovery.pub"
                 ));
             }
             bytes
@@ -416,8 +416,7 @@ impl Config {
         file.certificates.check(&mut problems);
         if file.limits.request_bytes_max < (2 << 20) {
             problems.push(
-                "limits.request_bytes_max: less than 2 MiB leaves no room for a 1 MiB piece of a \
-                 bundle; raise it"
+                "limits.request_bytes_max: must be at least 2 MiB to fit a 1 MiB bundle chunk"
                     .to_owned(),
             );
         }
@@ -496,21 +495,21 @@ fn check_members(file: &File, problems: &mut Vec<String>) {
     }
     let ids: std::collections::BTreeSet<u64> = file.members.iter().map(|m| m.id).collect();
     if ids.len() != file.members.len() {
-        problems.push("members: an id stands twice; every coordinator has its own".to_owned());
+        problems.push("members: duplicate ID; each coordinator needs a unique ID".to_owned());
     }
     if file.join {
         return;
     }
     if !ids.contains(&file.node_id) {
         problems.push(format!(
-            "members: node_id {} is not among them; list every coordinator, this \
-             one too; of a node that was added later, say `join = true`",
+            "members: node_id {} is not listed; list every coordinator, including this one, or \
+             set `join = true` if this node was added later",
             file.node_id
         ));
     }
     if file.members.len().is_multiple_of(2) {
         problems.push(format!(
-            "members: {} coordinators survive no more losses than {}; use an odd number",
+            "members: {} coordinators tolerate no more failures than {}; use an odd number",
             file.members.len(),
             file.members.len().saturating_sub(1)
         ));
@@ -521,8 +520,8 @@ fn check_upgrade(upgrade: UpgradeConfig, problems: &mut Vec<String>) {
     let (oldest, newest) = (Level::OLDEST, Level::NEWEST);
     if upgrade.level_max.is_some_and(|max| !(oldest.get()..=newest.get()).contains(&max)) {
         problems.push(format!(
-            "upgrade.level_max: this program supports the levels {oldest} to {newest}; give one of \
-             them, or remove the key"
+            "upgrade.level_max: this version supports feature levels {oldest} to {newest}; set \
+             one of them, or remove the key"
         ));
     }
 }
@@ -536,25 +535,26 @@ fn check_limits(file: &File, problems: &mut Vec<String>) {
     }
     if file.limits.uploads_per_cluster_max == 0 {
         problems.push(
-            "limits.uploads_per_cluster_max: 0 would refuse every backup; raise it".to_owned(),
+            "limits.uploads_per_cluster_max: 0 would reject every backup; set it to at least 1"
+                .to_owned(),
         );
     }
     if file.limits.connections_max == 0 || file.limits.connections_per_address_max == 0 {
         problems.push(
-            "limits.connections_max, limits.connections_per_address_max: 0 would let nobody in; \
-             raise it"
+            "limits.connections_max, limits.connections_per_address_max: 0 would reject every \
+             connection; set both to at least 1"
                 .to_owned(),
         );
     }
     if file.limits.cluster_bytes_max == Some(0) {
         problems.push(
-            "limits.cluster_bytes_max: 0 would refuse every backup; remove the key for no limit"
+            "limits.cluster_bytes_max: 0 would reject every backup; remove the key for no limit"
                 .to_owned(),
         );
     }
     if file.scrub.interval_hours > SCRUB_HOURS_MAX {
         problems.push(format!(
-            "scrub.interval_hours: {} is more than {SCRUB_HOURS_MAX}, a year; lower it",
+            "scrub.interval_hours: {} exceeds the maximum of {SCRUB_HOURS_MAX} (one year)",
             file.scrub.interval_hours
         ));
     }
@@ -579,14 +579,14 @@ fn check_raft(raft: &RaftConfig, problems: &mut Vec<String>) {
         || raft.election_timeout_min_ms >= raft.election_timeout_max_ms
     {
         problems.push(format!(
-            "raft: heartbeat_ms {} must be at most half of election_timeout_min_ms {}, and that \
-             less than election_timeout_max_ms {}",
+            "raft: heartbeat_ms ({}) must be at most half of election_timeout_min_ms ({}), which \
+             must be less than election_timeout_max_ms ({})",
             raft.heartbeat_ms, raft.election_timeout_min_ms, raft.election_timeout_max_ms
         ));
     }
     if raft.election_timeout_max_ms > ELECTION_MS_MAX {
         problems.push(format!(
-            "raft.election_timeout_max_ms: {} is more than {ELECTION_MS_MAX}; lower it",
+            "raft.election_timeout_max_ms: {} exceeds the maximum of {ELECTION_MS_MAX}",
             raft.election_timeout_max_ms
         ));
     }

@@ -49,14 +49,18 @@ fn config_refuses_with_place_and_remedy() {
         ("name = \"coordinator-1\"\ndata", "data", "missing field `name`"),
         ("id = \"0001", "id = \"xx01", "fleet.id:"),
         ("\"1111", "\"11", "fleet.recovery_hpke: expected 64 hexadecimal digits"),
-        ("node_id = 1", "node_id = 9", "node_id 9 is not among them"),
+        ("node_id = 1", "node_id = 9", "node_id 9 is not listed"),
         ("node_id = 1", "node_id = \"one\"", "line 2:"),
-        ("id = 2", "id = 3", "an id stands twice"),
-        ("[fleet]", "[raft]\nheartbeat_ms = 900\n[fleet]", "heartbeat_ms 900 must be at most half"),
-        ("[fleet]", "[limits]\nuploads_per_cluster_max = 0\n[fleet]", "would refuse every backup"),
+        ("id = 2", "id = 3", "duplicate ID"),
+        (
+            "[fleet]",
+            "[raft]\nheartbeat_ms = 900\n[fleet]",
+            "heartbeat_ms (900) must be at most half",
+        ),
+        ("[fleet]", "[limits]\nuploads_per_cluster_max = 0\n[fleet]", "would reject every backup"),
         ("[fleet]", "[limits]\ncluster_bytes_max = 0\n[fleet]", "remove the key for no limit"),
         ("[fleet]", "[raft]\nhartbeat_ms = 1\n[fleet]", "unknown field `hartbeat_ms`"),
-        ("[fleet]", "[upgrade]\nlevel_max = 999\n[fleet]", "supports the levels 1 to "),
+        ("[fleet]", "[upgrade]\nlevel_max = 999\n[fleet]", "supports feature levels 1 to "),
         ("[fleet]", "[upgrade]\nlevel_max = 0\n[fleet]", "or remove the key"),
     ] {
         let text = GOOD.replacen(from, to, 1);
@@ -105,8 +109,8 @@ fn config_by_environment_alone_and_over_a_file() {
         ("HARTBEAT_MS", "1", "unknown field `hartbeat_ms`"),
         ("RAFT__HARTBEAT_MS", "1", "unknown field `hartbeat_ms`"),
         ("RAFT__HEARTBEAT_MS", "soon", "invalid type: string \"soon\""),
-        ("RAFT__HEARTBEAT_MS", "900", "heartbeat_ms 900 must be at most half"),
-        ("NAME__X", "1", "there is no such key"),
+        ("RAFT__HEARTBEAT_MS", "900", "heartbeat_ms (900) must be at most half"),
+        ("NAME__X", "1", "unknown config key"),
     ] {
         let error = Config::load_with(Some(&path), set(&[(name, value)])).unwrap_err().to_string();
         assert!(error.contains(expected), "{name}: {error}");

@@ -25,11 +25,13 @@ pub(crate) async fn watch(raft: &RaftNode, doors: Doors, held: &Held) {
         let Some(command) = owed(&state, raft.this(), doors.taken(held)) else { continue };
         match raft.propose(core_request(None, command)).await {
             Ok((Outcome::Refused(refusal), _)) => {
-                tracing::warn!(%refusal, "a finding about connections was refused");
+                tracing::warn!(%refusal, "the connection limit finding was rejected");
             }
             Ok(_) => {}
             // The next look tries again.
-            Err(error) => tracing::debug!(%error, "a finding about connections waits"),
+            Err(error) => {
+                tracing::debug!(%error, "cannot update the connection limit finding; will retry")
+            }
         }
     }
 }
@@ -50,8 +52,8 @@ fn owed(state: &State, this: NodeId, (all, agents): (Taken, Taken)) -> Option<Co
     is_from(taken, RAISE_FROM).then(|| {
         let Taken { held, max } = taken;
         let message = format!(
-            "node {this} has {held} connections{whose} open and takes {max} at most: it closes those that \
-             come after them"
+            "node {this} has {held} open connections{whose}; it rejects new connections at the \
+             limit of {max}"
         );
         finding.raise(message).into()
     })
@@ -73,8 +75,11 @@ mod tests {
         let taken = |all, agents| (Taken { held: all, max: 100 }, Taken { held: agents, max: 50 });
         assert_eq!(owed(&state, this, taken(89, 44)), None);
         for (of, expected) in [
-            (taken(90, 0), "90 connections open and takes 100"),
-            (taken(60, 45), "45 connections from agents open and takes 50"),
+            (taken(90, 0), "90 open connections; it rejects new connections at the limit of 100"),
+            (
+                taken(60, 45),
+                "45 open connections from agents; it rejects new connections at the limit of 50",
+            ),
         ] {
             let Some(Command::RaiseFinding(finding)) = owed(&state, this, of) else {
                 panic!("{of:?} is nothing to tell")

@@ -126,12 +126,12 @@ impl Crowd {
 
 fn too_many(who: Who) -> ApiError {
     let whose = match who {
-        Who::Certificate(_) => "of this certificate",
-        Who::Stranger => "of callers without a certificate",
+        Who::Certificate(_) => "from this certificate",
+        Who::Stranger => "from clients without a certificate",
     };
     ApiError::new(
         Code::Busy,
-        format!("too many requests {whose} are under way: let some end, then ask again"),
+        format!("too many concurrent requests {whose}; wait for some to finish, then retry"),
     )
 }
 
@@ -210,7 +210,8 @@ impl http_body::Body for Arriving {
             Poll::Ready(Some(Ok(frame))) => {
                 let bytes = frame.data_ref().map_or(0, Bytes::len);
                 let Some(left) = self.left.checked_sub(bytes) else {
-                    let what = format!("a request has at most {MESSAGE_BYTES_MAX} bytes");
+                    let what =
+                        format!("the request exceeds the limit of {MESSAGE_BYTES_MAX} bytes");
                     return Poll::Ready(Some(Err(ApiError::new(Code::TooLarge, what).into())));
                 };
                 self.left = left;
@@ -221,7 +222,8 @@ impl http_body::Body for Arriving {
                 let until =
                     self.until.get_or_insert_with(|| Box::pin(tokio::time::sleep(ARRIVES_IN)));
                 until.as_mut().poll(cx).map(|()| {
-                    let what = format!("the request did not arrive in {ARRIVES_IN:?}");
+                    let what =
+                        format!("timed out after {ARRIVES_IN:?} waiting for the request body");
                     Some(Err(ApiError::new(Code::DeadlineExceeded, what).into()))
                 })
             }

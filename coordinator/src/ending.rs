@@ -6,13 +6,17 @@ use proto_types::Code;
 
 /// The error with which it ends.
 pub(crate) fn fatal(reason: &str) -> ApiError {
-    tracing::error!(event = "fatal", reason, "a durable path failed: this coordinator ends");
-    let (code, mend) = refused(reason).unwrap_or((Code::Internal, "look at its log"));
+    tracing::error!(
+        event = "fatal",
+        reason,
+        "cannot write durably to disk; stopping this coordinator"
+    );
+    let (code, mend) = refused(reason).unwrap_or((Code::Internal, "check its log"));
     ApiError::new(
         code,
         format!(
-            "this coordinator ended, because it can no longer keep its promises: {reason}. The others go on; \
-             {mend}, then start it again"
+            "this coordinator stopped because it can no longer store data safely: {reason}. The \
+             other coordinators keep running. To recover, {mend}, then start it again"
         ),
     )
 }
@@ -24,19 +28,20 @@ fn refused(reason: &str) -> Option<(Code, &'static str)> {
         28 | 122 => {
             return Some((
                 Code::NoSpace,
-                "make room on the disk of its data_dir (bytes, or inodes: `df -i`)",
+                "free up space or inodes (`df -h`, `df -i`) on the disk that holds data_dir",
             ));
         }
         23 | 24 => {
-            "let it have more files open (LimitNOFILE= of its unit, --ulimit nofile= of a container), and look at \
-             what else on this host has many"
+            "raise its open file limit (LimitNOFILE= in the systemd unit, --ulimit nofile= for a \
+             container) and check for other processes with many open files"
         }
-        27 => "take away the limit on the size of its files (LimitFSIZE=, `ulimit -f`)",
-        1 | 13 => "give the files below its data_dir to the user that it runs as (`chown -R`)",
+        27 => "remove its file size limit (LimitFSIZE=, `ulimit -f`)",
+        1 | 13 => "make the user that it runs as the owner of all files in data_dir (`chown -R`)",
         5 | 30 | 74 | 117 => {
-            "its disk or file system is broken or read-only: see what the kernel says (`dmesg`), and mend it"
+            "check the kernel log (`dmesg`) and repair the disk or file system, which is failing \
+             or read-only"
         }
-        _ => "mend what the system refused",
+        _ => "fix the operating system error",
     };
     Some((Code::LocalIo, mend))
 }
@@ -48,7 +53,7 @@ mod tests {
     #[test]
     fn what_the_system_refused_is_mended_and_not_reported() {
         for (number, code, said) in [
-            (28, Code::NoSpace, "make room"),
+            (28, Code::NoSpace, "free up space"),
             (24, Code::LocalIo, "LimitNOFILE"),
             (5, Code::LocalIo, "dmesg"),
             (13, Code::LocalIo, "chown"),

@@ -30,7 +30,7 @@ impl FirstAdmin {
     pub(crate) fn from_pem(pem: &[u8]) -> Result<Self, ApiError> {
         let chain = certificates_of(pem)?;
         let Party::Operator { name, .. } = Identity::from_certificate(&chain[0])?.party else {
-            return Err(ApiError::new(Code::InvalidConfig, "it is no operator's certificate"));
+            return Err(ApiError::new(Code::InvalidConfig, "not a user certificate"));
         };
         let ends = Facts::of(&chain[0])?.ends;
         Ok(Self { name, certificate: Sha256::digest(&chain[0]), ends })
@@ -45,7 +45,7 @@ impl FirstAdmin {
             Err(error) => Err(error.to_string()),
         };
         read.map(Some).map_err(|why| {
-            let text = format!("authority: {} cannot be used: {why}", path.display());
+            let text = format!("authority: cannot use {}: {why}", path.display());
             ApiError::new(Code::InvalidConfig, text)
         })
     }

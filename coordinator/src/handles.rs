@@ -22,8 +22,9 @@ pub fn fit(limits: Limits, open_max: u64) -> Result<Limits, ApiError> {
         return Err(ApiError::new(
             Code::InvalidConfig,
             format!(
-                "this process may have {open_max} files open, and a coordinator needs {LEAST} at least: raise the \
-                 hard limit (LimitNOFILE= of its unit, --ulimit nofile= of a container, `ulimit -Hn` of a shell)"
+                "this process is limited to {open_max} open files, but a coordinator needs at \
+                 least {LEAST}; raise the hard limit (LimitNOFILE= in the systemd unit, --ulimit \
+                 nofile= for a container, `ulimit -Hn` in a shell)"
             ),
         ));
     }
@@ -43,8 +44,9 @@ pub fn fit(limits: Limits, open_max: u64) -> Result<Limits, ApiError> {
             open_max,
             connections_max = fitting.connections_max,
             uploads_max = fitting.uploads_max,
-            "this process may have {open_max} files open, so it takes fewer connections or uploads at a time than \
-             its config allows (limits.connections_max = {}, limits.uploads_max = {}): raise its hard limit",
+            "this process is limited to {open_max} open files, so it accepts fewer concurrent \
+             connections or uploads than configured (limits.connections_max = {}, \
+             limits.uploads_max = {}); raise the hard limit",
             limits.connections_max,
             limits.uploads_max
         );
@@ -75,6 +77,8 @@ mod tests {
         let fitting = fit(few, 1024).unwrap();
         assert_eq!((fitting.connections_max, fitting.uploads_max), (10, 2), "what was asked for");
         let error = fit(wanted, 63).unwrap_err();
-        assert!(error.message().contains("63 files") && error.message().contains("LimitNOFILE"));
+        assert!(
+            error.message().contains("63 open files") && error.message().contains("LimitNOFILE")
+        );
     }
 }

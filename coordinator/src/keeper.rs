@@ -165,7 +165,7 @@ impl Inner {
             Err(ApiError::new(
                 Code::Busy,
                 format!(
-                    "bundle {} is being written to node {} already; ask again",
+                    "bundle {} is already being written to node {}; try again",
                     bundle.short(),
                     self.this
                 ),

@@ -28,9 +28,10 @@ fn shares(state: &State, now: LogTime) -> Option<Command> {
     let attested = state.attested(now);
     let due = attested.is_overdue.then(|| {
         finding.raise(match attested.threshold {
-            0 => "no holder of a share of the recovery key has shown it for 180 days".to_owned(),
+            0 => "no share of the recovery key has been attested for 180 days".to_owned(),
             threshold => format!(
-                "{} showed a share of the recovery key in the last 180 days, and {threshold} shares rebuild it",
+                "{} attested a share of the recovery key in the last 180 days, but reconstructing \
+                 the key requires {threshold} shares",
                 count(attested.holders as u64, "holder")
             ),
         })
@@ -62,7 +63,8 @@ fn overlap(state: &State) -> Option<Command> {
     let finding = Topic::of_fleet(&AUTHORITY_OVERLAPS);
     let due = is_ready.then(|| {
         finding.raise(
-            "everybody known has a certificate of the new authority, and the one before still counts",
+            "all known coordinators, agents and users have a certificate from the new CA, but the \
+             previous CA is still trusted",
         )
     });
     finding.settle(state, due)

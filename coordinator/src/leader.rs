@@ -51,9 +51,9 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
         {
             // What time does not heal, somebody must hear of; and not ten times a second.
             if error.is_retryable() {
-                tracing::debug!(%error, "a leader's round is not complete; the next one follows");
+                tracing::debug!(%error, "leader maintenance did not finish; will retry");
             } else {
-                tracing::warn!(%error, "a leader's round failed; the next one follows");
+                tracing::warn!(%error, "leader maintenance failed; will retry");
                 tokio::time::sleep(ROUND).await;
             }
         }

@@ -91,7 +91,7 @@ async fn step(
         let request = core_request(None, Command::SealChange(of));
         let (outcome, _) = raft.propose_here(request).await?;
         if let Outcome::Refused(refusal) = outcome {
-            tracing::debug!(%refusal, "the change of voters waits");
+            tracing::debug!(%refusal, "the voter change cannot proceed yet");
         }
         return Ok(());
     }

@@ -92,7 +92,7 @@ fn read_parts(
         // Better old than nothing: the snapshot has checksums of its own.
         Err(error) if error.code() == Code::Damaged && snapshot.is_some() => {
             problems
-                .push(format!("{}; what is newer than the snapshot is not shown", chain(&error)));
+                .push(format!("{}; changes after the Raft snapshot are not shown", chain(&error)));
             LogContents::default()
         }
         Err(error) => return Err(error_of(error.code(), &error)),
@@ -117,16 +117,16 @@ impl Offline {
                 return Err(ApiError::new(
                     Code::Damaged,
                     format!(
-                        "{} has no good snapshot, and its log begins later than the fleet: the \
-                         state cannot be rebuilt from it. Take another coordinator's directory; \
-                         the bundles in this one can still repair another's",
+                        "cannot rebuild the state from {}: it has no intact Raft snapshot, and \
+                         the start of its log was purged. Use another coordinator's data \
+                         directory; the bundles in this one can still be used to repair it",
                         path.display()
                     ),
                 ));
             }
             problems.push(
-                "the newest good snapshot is older than the beginning of the log: what is newer \
-                 than that snapshot is not shown"
+                "there is a gap between the newest intact Raft snapshot and the start of the log; \
+                 changes after that snapshot are not shown"
                     .to_owned(),
             );
         }
@@ -134,7 +134,7 @@ impl Offline {
             return Err(ApiError::new(
                 Code::PointNotFound,
                 format!(
-                    "{} holds no fleet yet: this coordinator never took part in a backup",
+                    "{} contains no fleet: this coordinator never took part in a backup",
                     path.display()
                 ),
             ));
@@ -183,7 +183,7 @@ impl Offline {
             return Err(ApiError::new(
                 Code::ClusterNotFound,
                 format!(
-                    "there is no cluster {cluster:?} here; there are: {}",
+                    "cluster {cluster:?} not found in this data directory; available clusters: {}",
                     self.clusters().join(", ")
                 ),
             ));

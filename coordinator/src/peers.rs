@@ -67,20 +67,24 @@ pub(crate) fn check_stamp(
     if get(FLEET) != fleet.to_string() {
         return Err(ApiError::new(
             Code::WrongFleet,
-            format!("a peer of another fleet called: this is fleet {}", fleet.short()),
+            format!("the calling peer belongs to another fleet; this is fleet {}", fleet.short()),
         ));
     }
     if get(FROM) != certified.to_string() {
         return Err(ApiError::new(
             Code::PermissionDenied,
-            format!("the caller says it is node {}, its certificate {certified}", get(FROM)),
+            format!(
+                "the caller claims to be node {}, but its certificate is for node {certified}",
+                get(FROM)
+            ),
         ));
     }
     if get(TO) != this.to_string() {
         return Err(ApiError::new(
             Code::InvalidArgument,
             format!(
-                "the call is for node {}, this is node {this}: check the members' addresses",
+                "the request is for node {}, but this is node {this}; check the addresses in \
+                 `members`",
                 get(TO)
             ),
         ));
@@ -139,7 +143,7 @@ impl Peers {
         connect: Duration,
     ) -> Result<Self, ApiError> {
         let fleet = MetadataValue::try_from(fleet.to_string())
-            .map_err(|_| ApiError::new(Code::Internal, "an id cannot be sent as metadata"))?;
+            .map_err(|_| ApiError::new(Code::Internal, "cannot encode an ID as gRPC metadata"))?;
         let inner = Inner {
             env: env.clone(),
             this,

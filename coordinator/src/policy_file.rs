@@ -48,7 +48,7 @@ impl PolicyFile {
         name.truncate(name.floor_char_boundary(limits::POLICY_TEXT_BYTES_MAX));
         if text.len() > BYTES_MAX {
             let what =
-                format!("{name} is longer than the {} KiB of a policy file", BYTES_MAX >> 10);
+                format!("{name} exceeds the limit of {} KiB for a policy file", BYTES_MAX >> 10);
             return Err(ApiError::new(Code::InvalidConfig, what));
         }
         let root = node::parse(text).map_err(|problem| refusal(&name, vec![problem]))?;

@@ -85,8 +85,8 @@ fn refusal(code: Code, error: &dyn std::error::Error) -> ApiError {
     ApiError::new(
         code,
         format!(
-            "{}. Nothing is recovered by force from a directory that is not whole: take another \
-             coordinator's, or export what this one holds with `strongroom backup export --offline`",
+            "{}. Forced recovery requires an intact data directory; use another coordinator's, or \
+             export the backups in this one with `strongroom backup export --offline`",
             chain(error)
         ),
     )
@@ -110,15 +110,16 @@ fn look(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<Loo
     if has_gap {
         return Err(ApiError::new(
             Code::Damaged,
-            "no good snapshot reaches to where the log begins: the state cannot be rebuilt here",
+            "cannot rebuild the state from this directory: no intact Raft snapshot reaches the \
+             start of the log",
         ));
     }
     let (Some(last), Some(member)) = (last, members.remove(&this)) else {
         return Err(ApiError::new(
             Code::Conflict,
             format!(
-                "node {this} never took part in the fleet, as far as its directory says: there is \
-                 nothing to recover from it"
+                "nothing to recover: according to its data directory, node {this} never joined \
+                 the fleet"
             ),
         ));
     };
@@ -128,7 +129,8 @@ fn look(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<Loo
     if state.fleet().is_none() {
         return Err(ApiError::new(
             Code::Conflict,
-            "the fleet was never created: wipe the directories and start the coordinators anew",
+            "the fleet was never initialized; wipe the data directories and start the \
+             coordinators again",
         ));
     }
     // What is in the bucket is not on this disk and not lost either.
@@ -258,7 +260,7 @@ pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogInd
         if looked.plan.last_index != expected.last_index {
             return Err(ApiError::new(
                 Code::Conflict,
-                "the directory has changed since it was examined: begin again",
+                "the data directory changed after it was examined; run the command again",
             ));
         }
         let plan = &looked.plan;
@@ -284,7 +286,7 @@ pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogInd
         ApiError::new(
             Code::LocalIo,
             format!(
-                "the log could not be written ({}): nothing is certain, so run it again",
+                "cannot write the log ({}); the recovery may be incomplete, so run the command again",
                 chain(error)
             ),
         )

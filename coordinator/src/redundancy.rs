@@ -39,12 +39,12 @@ pub(crate) fn owed(
 
 fn message(voters: usize) -> String {
     match voters {
-        1 => "only one coordinator votes: while it is down nothing is backed up or restored through the \
-              fleet, and with its disk the fleet's state is lost"
+        1 => "only one coordinator is a voter: backups and restores through the coordinators stop \
+            while it is down, and losing its disk loses the fleet's state"
             .to_owned(),
         _ => format!(
-            "only {voters} coordinators vote: when one of them is lost, nothing is backed up or restored \
-             through the fleet until it is back"
+            "only {voters} coordinators are voters: if one fails, backups and restores through \
+             the coordinators stop until it returns"
         ),
     }
 }
@@ -58,18 +58,19 @@ fn remedy(voters: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, Member>) -> Stri
         .collect();
     let join = "`strongroom node token NAME --address HOST:PORT`";
     let steps = match wanted - promote.len() {
-        0 => format!("let those vote who have joined: {}", promote.join(", ")),
+        0 => format!("promote the coordinators that have joined: {}", promote.join(", ")),
         _ if promote.is_empty() => format!(
-            "let others join, three coordinators at least: {join}, and once each runs `strongroom node \
-             promote NAME`"
+            "add coordinators until there are at least three: run {join}, then `strongroom node \
+             promote NAME` once each is running"
         ),
         _ => format!(
-            "let those vote who have joined: {}; and let another one join: {join}",
+            "promote the coordinators that have joined: {}; then add another with {join}",
             promote.join(", ")
         ),
     };
     format!(
-        "{steps}; where so few are meant, findings.few_voters_after_seconds = 0 on all coordinators"
+        "{steps}. If this is intentional, set findings.few_voters_after_seconds = 0 on all \
+         coordinators"
     )
 }
 
@@ -107,11 +108,11 @@ mod tests {
         assert_eq!(owed(off, &state, &one, later), None);
 
         for (now, said) in [
-            (one, "let others join"),
+            (one, "add coordinators until"),
             (membership(&[1], &all), "node promote two`, `strongroom node promote three`"),
-            (membership(&[1], &all[..2]), "node promote two`; and let another one join"),
-            (membership(&[1, 2], &all), "node promote three`;"),
-            (membership(&[1, 2], &all[..2]), "let others join"),
+            (membership(&[1], &all[..2]), "node promote two`; then add another"),
+            (membership(&[1, 2], &all), "node promote three`. If"),
+            (membership(&[1, 2], &all[..2]), "add coordinators until"),
         ] {
             let raised = owed(config, &state, &now, later).expect("another state, other words");
             let Command::RaiseFinding(finding) = &raised else { panic!("{raised:?}") };

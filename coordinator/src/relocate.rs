@@ -38,7 +38,7 @@ pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), A
     let started = env.clock.elapsed_millis();
     let mut last = ApiError::new(
         Code::InvalidConfig,
-        "the config names no other coordinator that could be told: list one in `members`",
+        "the config lists no other coordinator to notify; add one to `members`",
     );
     loop {
         for (_, mut peer) in peers.all() {
@@ -47,7 +47,7 @@ pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), A
             let error = match tokio::time::timeout(CALL, call).await {
                 Ok(Ok(reply)) => return accepted(&reply.into_inner().outcome),
                 Ok(Err(status)) => ApiError::from(status),
-                Err(_) => ApiError::new(Code::DeadlineExceeded, "a coordinator did not answer"),
+                Err(_) => ApiError::new(Code::DeadlineExceeded, "a coordinator did not respond"),
             };
             if !error.is_retryable() {
                 return Err(error);
@@ -58,8 +58,9 @@ pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), A
             return Err(ApiError::new(
                 Code::Unavailable,
                 format!(
-                    "no leader among the other coordinators took the new address ({last}): stop this \
-                     coordinator first, so that another leads, and see that a majority runs"
+                    "no leader among the other coordinators accepted the new address ({last}); \
+                     stop this coordinator so that another becomes the leader, and check that a \
+                     quorum is running"
                 ),
             ));
         }
@@ -71,7 +72,9 @@ fn accepted(outcome: &[u8]) -> Result<(), ApiError> {
     match codec::decode_outcome(outcome) {
         Ok(Outcome::NodeMoved { .. }) => Ok(()),
         Ok(Outcome::Refused(refusal)) => Err(ApiError::new(refusal.code(), refusal.to_string())),
-        Ok(outcome) => Err(ApiError::new(Code::Internal, format!("answered {outcome:?}"))),
+        Ok(outcome) => {
+            Err(ApiError::new(Code::Internal, format!("unexpected result: {outcome:?}")))
+        }
         Err(error) => Err(ApiError::new(Code::UnsupportedVersion, error.to_string())),
     }
 }

@@ -260,7 +260,7 @@ impl ClusterWork<'_> {
                 row.object.is_some(),
             );
             if !is_intact {
-                tracing::warn!(%cluster, %bundle, "no intact copy of a kept backup's bundle was found; pruning waits");
+                tracing::warn!(%cluster, %bundle, "pruning is postponed: a retained backup has a bundle with no intact copy");
                 return Ok(false);
             }
             intact.insert(bundle);

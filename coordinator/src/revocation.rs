@@ -76,7 +76,7 @@ fn gone(shown: &Certified, raft: &RaftNode) -> Option<Gone> {
             // The coordinator ends, and cuts its calls itself.
             std::future::pending::<()>().await;
         }
-        tracing::info!(event = "revoked_cut", party = ?party, "a call of a revoked party was cut off");
+        tracing::info!(event = "revoked_cut", party = ?party, "aborted a request from a revoked client");
     };
     Some(gone.boxed().shared())
 }

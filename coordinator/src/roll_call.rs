@@ -197,9 +197,7 @@ impl RollCall {
         let Some((node, _)) = recent.find(|(_, answer)| answer.lacks_room) else { return Ok(()) };
         Err(ApiError::new(
             Code::UploadFirst,
-            format!(
-                "the disk of node {node} is at its reserve: upload the bundles before the commit"
-            ),
+            format!("node {node} is low on disk space; upload the bundles before the commit"),
         ))
     }
 
@@ -238,8 +236,7 @@ impl RollCall {
         log_clock::median(voters, &self.clocks(), now_ms, last).ok_or_else(|| {
             ApiError::new(
                 Code::Unavailable,
-                "the leader has not heard the clocks of a majority of the voters in the last few \
-                 seconds; ask again",
+                "the leader has no recent clock readings from a quorum of voters; try again",
             )
         })
     }

@@ -41,7 +41,7 @@ const FINDINGS: [&FindingKind; 3] = [&SNAPSHOT_FAILED, &SNAPSHOT_STALE, &SNAPSHO
 pub(crate) async fn run(shared: &Shared) {
     if let Some(config) = &shared.config.snapshots {
         let next = config.schedule.told(shared.env.clock.now());
-        tracing::info!(next, "snapshots are saved by schedule");
+        tracing::info!(next, "scheduled snapshots are enabled");
     }
     let mut watch = Watch::default();
     loop {
@@ -52,10 +52,10 @@ pub(crate) async fn run(shared: &Shared) {
             continue;
         }
         if let Err(error) = round(shared).await {
-            tracing::debug!(%error, "scheduled snapshots: a round is not complete");
+            tracing::debug!(%error, "the snapshot scheduler failed; will retry");
         }
         if let Err(error) = replace_lost(shared, &mut watch).await {
-            tracing::debug!(%error, "a lost snapshot is not replaced yet");
+            tracing::debug!(%error, "cannot replace a lost snapshot; will retry");
         }
     }
 }
@@ -97,10 +97,10 @@ async fn round(shared: &Shared) -> Result<(), ApiError> {
         if is_missed(&shared.config, &state) {
             let last = state
                 .last_good_snapshot()
-                .map(|row| format!("; the last good one is {}", row.name));
+                .map(|row| format!("; the last successful snapshot is {}", row.name));
             let message = format!(
-                "no snapshot is saved by schedule any more: the coordinator that leads has no section \
-                 [snapshots] in its config{}",
+                "scheduled snapshots have stopped because the leader has no [snapshots] section \
+                 in its config{}",
                 last.unwrap_or_default()
             );
             return raise(shared, &state, &SNAPSHOT_UNSCHEDULED, message).await;
@@ -120,13 +120,14 @@ async fn round(shared: &Shared) -> Result<(), ApiError> {
     if plan::is_stale(now, created, state.last_good_snapshot(), config.stale_after_hours) {
         let message = match state.last_good_snapshot() {
             Some(row) => format!(
-                "the last good snapshot, {}, was saved {} ago, and one is due every {} at least",
+                "the last successful snapshot, {}, was saved {} ago, but one is expected at least \
+                 every {}",
                 row.name,
                 count(now.millis_since(row.ended) / 3_600_000, "hour"),
                 count(config.stale_after_hours, "hour")
             ),
             None => format!(
-                "no scheduled snapshot was ever good, since {} and more",
+                "no scheduled snapshot has succeeded yet, after at least {}",
                 count(config.stale_after_hours, "hour")
             ),
         };
@@ -175,13 +176,13 @@ fn is_owed(config: &Config, state: &State, now: LogTime) -> bool {
 async fn save(shared: &Shared, config: &SnapshotsConfig, due: LogTime) -> Result<(), ApiError> {
     let _protected = shared.keeper.protect_pruned_objects();
     let began = shared.env.clock.elapsed_millis();
-    tracing::info!(event = "scheduled_snapshot_began", due = due.as_millis(), "snapshot begins");
+    tracing::info!(event = "scheduled_snapshot_began", due = due.as_millis(), "snapshot started");
     let mut tries = 1;
     let saved = loop {
         match save_to_target(shared, config, due).await {
             // Nothing is wrong with the target: waiting for the time of what failed would help nobody.
             Err(Failure::Fleet(error)) if tries < TRIES && shared.raft.status().is_leader => {
-                tracing::info!(event = "scheduled_snapshot_again", %error, "snapshot begins anew");
+                tracing::info!(event = "scheduled_snapshot_again", %error, "retrying the snapshot");
                 tries += 1;
             }
             Err(Failure::Fleet(error) | Failure::Other(error)) => break Err(error),
@@ -222,7 +223,7 @@ async fn save(shared: &Shared, config: &SnapshotsConfig, due: LogTime) -> Result
             Ok(())
         }
         Err(error) => {
-            let message = format!("the scheduled snapshot was not saved: {error}");
+            let message = format!("cannot save the scheduled snapshot: {error}");
             raise(shared, &state, &SNAPSHOT_FAILED, message).await
         }
     }
@@ -266,7 +267,10 @@ async fn save_to_target(
     let reading = async move {
         loop {
             let part = tokio::time::timeout(SILENCE_MAX, stream.next()).await.map_err(|_| {
-                ApiError::new(Code::DeadlineExceeded, format!("nothing came for {SILENCE_MAX:?}"))
+                ApiError::new(
+                    Code::DeadlineExceeded,
+                    format!("received no data for {SILENCE_MAX:?}"),
+                )
             })?;
             let Some(message) = part else { return Ok(()) };
             let Some(part) = message.map_err(ApiError::from)?.part else { continue };
@@ -308,8 +312,8 @@ async fn thin_out(shared: &Shared, config: &SnapshotsConfig, target: &Arc<Target
                 tracing::info!(event = "scheduled_snapshot_removed", name, "old snapshot removed");
             }
         }
-        Ok(Err(error)) => tracing::warn!(%error, "old snapshots could not be removed"),
-        Err(error) => tracing::warn!(%error, "old snapshots could not be removed"),
+        Ok(Err(error)) => tracing::warn!(%error, "cannot remove old snapshots"),
+        Err(error) => tracing::warn!(%error, "cannot remove old snapshots"),
     }
 }
 

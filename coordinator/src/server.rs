@@ -214,35 +214,35 @@ async fn serve(
     telemetry::serving(config.node_id, &config.listen, metrics.map(|a| a.to_string()).as_deref());
 
     let outcome = tokio::select! {
-        () = shutdown.cancelled() => Ok("asked to"),
+        () = shutdown.cancelled() => Ok("shutdown requested"),
         reason = raft.failed() => Err(fatal(&reason)),
         error = raft.diverged() => Err(error),
         error = follow_membership(config.node_id, &raft, &peers) => Err(error),
         error = wiped::until_out(config.node_id, levels, &peers, &raft) => Err(error),
         reason = keeper.failed() => Err(fatal(&reason)),
-        served = &mut serving_ended => Err(fatal(&format!("serving ended: {served:?}"))),
-        () = keep_house(keeper.clone()) => Ok("housekeeping ended"),
-        () = leader::lead(&config, authority.as_deref(), &raft) => Ok("leading ended"),
+        served = &mut serving_ended => Err(fatal(&format!("the gRPC server stopped: {served:?}"))),
+        () = keep_house(keeper.clone()) => Ok("the housekeeping task stopped"),
+        () = leader::lead(&config, authority.as_deref(), &raft) => Ok("the leader task stopped"),
         () = certificates::keep_own(&config, &env, &tls, authority.as_deref(), &raft, &peers) => {
-            Ok("renewing the certificate ended")
+            Ok("the certificate renewal task stopped")
         }
         () = succession::follow(&env, authority.as_deref(), &raft, &peers) => {
-            Ok("following the authority ended")
+            Ok("the CA update task stopped")
         }
-        () = roll_call::hold(&env, &raft, &peers, config.findings) => Ok("the roll call ended"),
-        () = raft.roll().marks().keep(&env, &home) => Ok("noting marks ended"),
-        () = connections::watch(&raft, doors, &held) => Ok("watching connections ended"),
-        () = keeper.scrub_by_itself(&env, config.scrub) => Ok("scrubbing ended"),
-        () = keeper.scrub_bucket(config.scrub) => Ok("scrubbing ended"),
-        () = keep_home(&keeper, config.is_trial) => Ok("moving bundles ended"),
-        () = bucket_access::follow(&env, followed) => Ok("following credentials ended"),
-        () = keep_erased(&keeper) => Ok("erasing keys ended"),
-        () = crate::retention::enforce(&shared) => Ok("retention ended"),
-        () = crate::heartbeats::exchange(&shared) => Ok("exchanging heartbeats ended"),
-        () = crate::overview::tell(&shared, &tls) => Ok("telling metrics ended"),
-        () = scheduled::run(&shared) => Ok("scheduled snapshots ended"),
-        () = audit::keep(&env, &raft, &peers, &book) => Ok("keeping the audit log ended"),
-        () = audit::report(&env, &raft, &shared.refusals) => Ok("recording refusals ended"),
+        () = roll_call::hold(&env, &raft, &peers, config.findings) => Ok("the peer heartbeat task stopped"),
+        () = raft.roll().marks().keep(&env, &home) => Ok("the log position tracking task stopped"),
+        () = connections::watch(&raft, doors, &held) => Ok("the connection monitor stopped"),
+        () = keeper.scrub_by_itself(&env, config.scrub) => Ok("the scrub task stopped"),
+        () = keeper.scrub_bucket(config.scrub) => Ok("the scrub task stopped"),
+        () = keep_home(&keeper, config.is_trial) => Ok("the bundle migration task stopped"),
+        () = bucket_access::follow(&env, followed) => Ok("the credentials reload task stopped"),
+        () = keep_erased(&keeper) => Ok("the key erasure task stopped"),
+        () = crate::retention::enforce(&shared) => Ok("the retention task stopped"),
+        () = crate::heartbeats::exchange(&shared) => Ok("the heartbeat exchange task stopped"),
+        () = crate::overview::tell(&shared, &tls) => Ok("the metrics task stopped"),
+        () = scheduled::run(&shared) => Ok("the snapshot scheduler stopped"),
+        () = audit::keep(&env, &raft, &peers, &book) => Ok("the audit log task stopped"),
+        () = audit::report(&env, &raft, &shared.refusals) => Ok("the task that records denied requests stopped"),
     };
     let outcome = outcome.map_err(|error| ended_by_full_disk(error, &room));
     if let Ok(reason) = outcome {
@@ -253,7 +253,7 @@ async fn serve(
     stop_serving.cancel();
     // After a durable path failed nothing more is promised: open requests are cut off at once.
     if outcome.is_ok() && tokio::time::timeout(DRAIN, serving_ended).await.is_err() {
-        tracing::info!("open requests did not end in time and are cut off");
+        tracing::info!("aborting requests that did not finish before the shutdown timeout");
     }
     raft.shutdown().await;
     if outcome.is_ok() {
@@ -280,7 +280,7 @@ async fn follow_membership(this: NodeId, raft: &RaftNode, peers: &Peers) -> ApiE
         if published.changed().await.is_err() {
             // Raft knows why, in a moment.
             let cause = tokio::time::timeout(CAUSE_KNOWN, raft.failed()).await;
-            return fatal(cause.as_deref().unwrap_or("the state machine has ended"));
+            return fatal(cause.as_deref().unwrap_or("the state machine has stopped"));
         }
     }
 }
@@ -388,7 +388,7 @@ pub(crate) fn load_tls(config: &Config) -> Result<TlsMaterial, ApiError> {
         return Err(ApiError::new(
             Code::WrongFleet,
             format!(
-                "the certificate {} is of fleet {}, the config says fleet {}",
+                "the certificate {} belongs to fleet {}, but the config specifies fleet {}",
                 config.tls.certificate.display(),
                 identity.fleet,
                 config.fleet.id
@@ -399,7 +399,8 @@ pub(crate) fn load_tls(config: &Config) -> Result<TlsMaterial, ApiError> {
         return Err(ApiError::new(
             Code::InvalidConfig,
             format!(
-                "the certificate {} is of {}, the config says coordinator {}: give each its own",
+                "the certificate {} belongs to {}, but the config specifies coordinator {}; each \
+                 coordinator needs its own certificate",
                 config.tls.certificate.display(),
                 identity.party,
                 config.node_id
@@ -413,15 +414,15 @@ fn serve_metrics(listen: &str) -> Result<SocketAddr, ApiError> {
     let address: SocketAddr = listen.parse().map_err(|_| {
         ApiError::new(
             Code::InvalidConfig,
-            format!("metrics_listen: {listen:?} is no address; write it as 127.0.0.1:7411"),
+            format!("metrics_listen: {listen:?} is not a valid address; use a value such as 127.0.0.1:7411"),
         )
     })?;
     telemetry::install(address).map_err(|error| {
         ApiError::new(
             Code::AddressInUse,
             format!(
-                "cannot serve metrics on {listen}: {error}; unless this coordinator runs already, \
-                 choose another metrics_listen"
+                "cannot serve metrics on {listen}: {error}; check whether this coordinator is \
+                 already running, or change metrics_listen"
             ),
         )
     })?;
@@ -433,8 +434,8 @@ fn bind(listen: &str, error: &std::io::Error) -> ApiError {
         ApiError::new(
             Code::AddressInUse,
             format!(
-                "{listen} is in use by another program, or by this coordinator if it runs already: stop that, or choose another address for \
-                 `listen` here and in the members lists"
+                "{listen} is in use by another program or another instance of this coordinator; \
+                 stop that process, or change the address in `listen` and in every `members` list"
             ),
         )
     } else {

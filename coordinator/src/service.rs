@@ -129,7 +129,7 @@ fn relative_to_median(statuses: &mut [v1::NodeStatus]) {
 
 /// A refusal that `apply` did not foresee for this command: a bug.
 fn unexpected(outcome: &Outcome) -> ApiError {
-    ApiError::new(Code::Internal, format!("the state answered something else: {outcome:?}"))
+    ApiError::new(Code::Internal, format!("unexpected result from the state machine: {outcome:?}"))
 }
 
 /// What an agent hears whose cluster is not in the state. A fleet without any is one that a snapshot is
@@ -138,18 +138,21 @@ fn no_cluster(state: &State) -> ApiError {
     if state.restore().is_some() || state.clusters().next().is_none() {
         return ApiError::new(
             Code::Unavailable,
-            "the fleet has no clusters: it was just founded, or a snapshot is being restored into it; \
-             the agent goes on when its cluster is there",
+            "the fleet has no clusters: it was just initialized, or a snapshot is being restored; \
+             the agent will resume when its cluster exists",
         );
     }
     ApiError::new(
         Code::ClusterNotFound,
-        "the fleet does not know this agent's cluster: it was deleted, or never registered",
+        "this agent's cluster is not registered: it was deleted or never enrolled",
     )
 }
 
 fn vanished(what: &str) -> ApiError {
-    ApiError::new(Code::Internal, format!("the {what} is not in the state it was just written to"))
+    ApiError::new(
+        Code::Internal,
+        format!("the {what} is missing from the state right after it was written"),
+    )
 }
 
 impl Shared {
@@ -271,7 +274,7 @@ impl Shared {
                 Ok(response)
             }
             Err(error) => {
-                tracing::debug!(method, code, %error, "request refused");
+                tracing::debug!(method, code, %error, "request rejected");
                 if is_refusal(error.code()) {
                     if !asked.is_known() {
                         telemetry::unauthenticated();
@@ -297,8 +300,8 @@ impl Shared {
         Err(ApiError::new(
             Code::TooLarge,
             format!(
-                "a bundle of {bytes} bytes is larger than the limit of {limit}: raise \
-                 limits.bundle_bytes_max on all coordinators, or back up less at once"
+                "a bundle of {bytes} bytes exceeds the limit of {limit}; raise \
+                 limits.bundle_bytes_max on all coordinators, or back up less data at once"
             ),
         ))
     }
@@ -407,7 +410,7 @@ impl Shared {
             let mut peer = self.peers.get(node).ok_or_else(|| {
                 ApiError::new(
                     Code::InvalidArgument,
-                    format!("there is no coordinator {node}; `strongroom status` lists them"),
+                    format!("there is no coordinator {node}; run `strongroom status` to list the coordinators"),
                 )
             })?;
             Box::pin(peer.scrub(v1::PeerScrubRequest {}).await?.into_inner())

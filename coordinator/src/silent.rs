@@ -69,7 +69,7 @@ impl SilenceWatch {
             if is_full && self.full.insert(cluster.id) {
                 tracing::warn!(
                     cluster = cluster.name,
-                    "the agent is silent, and there is no room for a finding of it"
+                    "cannot raise a finding for a silent agent: the finding limit is reached"
                 );
             }
             (!is_full).then(|| finding(cluster, severity, silent_ms))
@@ -105,7 +105,7 @@ fn finding(cluster: &Cluster, severity: Option<Severity>, silent_ms: u64) -> Com
     let finding = Topic::of_cluster(&AGENT_SILENT, cluster.id);
     let Some(severity) = severity else { return finding.clear() };
     let message = format!(
-        "this cluster's agent has committed nothing for {}, not even that nothing changed",
+        "this cluster's agent has not committed a backup or reported unchanged sources for {}",
         count(silent_ms / HOUR_MS, "hour")
     );
     finding.raise_as(severity, message).into()

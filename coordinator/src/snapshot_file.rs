@@ -159,14 +159,14 @@ pub enum SnapshotFileError {
         source: std::io::Error,
     },
     /// Some other file.
-    #[error("this is no strongroom snapshot: {what}")]
+    #[error("not a strongroom snapshot: {what}")]
     NotASnapshot {
         /// How one can tell.
         what: String,
     },
     /// Of a newer program, or of one from before the first release.
     #[error("the snapshot has version {found}: {}", if *found < VERSION_WITHOUT_AUDIT {
-        "no released strongroom wrote that, and none reads it"
+        "no strongroom release writes or reads this version"
     } else {
         "use a newer strongroom"
     })]
@@ -185,21 +185,21 @@ pub enum SnapshotFileError {
         found: u16,
     },
     /// It is as it was saved, and its state has what only a newer program knows.
-    #[error("the snapshot is whole, and of a newer program: {0}")]
+    #[error("the snapshot is intact, but requires a newer strongroom: {0}")]
     Newer(#[source] coordinator_core::codec::DecodeError),
     /// Not to its end.
-    #[error("the snapshot is cut short: save it again, or use another copy")]
+    #[error("the snapshot is truncated; save it again, or use another copy")]
     CutShort,
     /// No seal: nobody proved that its leader led to the end.
     #[error(
-        "the snapshot has no seal: nothing proves that its leader led until the last byte was read; \
-         save it again"
+        "the snapshot has no final leader confirmation, so the leader may have changed while it \
+         was saved; save it again"
     )]
     Unsealed,
     /// More than any fleet takes back.
     #[error(
-        "the coordinators' state has {}, and a snapshot can be restored with at most {}: divide the \
-         clusters among several fleets, or delete those that are not needed any more",
+        "the coordinators' state is {}, but a snapshot can only be restored up to {}; split the \
+         clusters across several fleets, or delete clusters that you no longer need",
         ByteCount::new(*bytes),
         ByteCount::new(limits::RESTORE_BYTES_MAX)
     )]

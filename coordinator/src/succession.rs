@@ -90,14 +90,14 @@ pub(crate) async fn follow(
         let state = changes.borrow_and_update().state.clone();
         if authority.intermediate().number() < state.authority_number() {
             if let Err(error) = take_over(env, authority, &state, peers).await {
-                tracing::warn!(%error, "the fleet's newer certificate authority is not here yet");
+                tracing::warn!(%error, "cannot fetch the fleet's new CA; will retry");
                 tokio::time::sleep(AGAIN).await;
                 continue;
             }
             tracing::info!(
                 event = "authority_taken_over",
                 number = state.authority_number(),
-                "this coordinator certifies by the newer authority"
+                "this coordinator now issues certificates from the new CA"
             );
         }
         if changes.changed().await.is_err() {
@@ -132,7 +132,7 @@ async fn take_over(
         }
     }
     let next = found.ok_or_else(|| {
-        ApiError::new(Code::Unavailable, format!("no coordinator gave authority {number} yet"))
+        ApiError::new(Code::Unavailable, format!("no coordinator has provided CA {number} yet"))
     })?;
     authority.adopt(env, next).await
 }

@@ -58,7 +58,7 @@ pub(crate) async fn until_out(
             return removed(this);
         }
         if let Err(error) = check_levels(levels, &answers) {
-            tracing::error!(event = "too_old", %error, "this coordinator ends");
+            tracing::error!(event = "too_old", %error, "stopping this coordinator");
             return error;
         }
         raft.allow_elections();
@@ -104,9 +104,9 @@ pub(crate) async fn refuse(this: NodeId, levels: Levels, peers: &Peers) -> Resul
         Some((node, _)) => Err(ApiError::new(
             Code::Damaged,
             format!(
-                "the data directory of node {this} is empty, but node {node} knows that it took part \
-                 in the fleet: its disk was lost or its data_dir is wrong. Correct data_dir; if the \
-                 data is gone, do not start it under its old id: rejoin as a new node"
+                "the data directory of node {this} is empty, but node {node} reports that it was \
+                 an active member: its disk was lost or data_dir is wrong. Correct data_dir. If \
+                 the data is gone, do not start it under its old ID; rejoin as a new node"
             ),
         )),
     }
@@ -131,10 +131,11 @@ pub(crate) async fn refuse_set_back(
     Err(ApiError::new(
         Code::Damaged,
         format!(
-            "the data directory of node {this} ends at log entry {last}, but node {other} knows that it acknowledged \
-             entry {}: it was damaged, or set back to an older state, as by a snapshot of its disk. \
-             Bring the newer state back; if that is gone, do not start it under its old id: rejoin as a \
-             new node. If most coordinators were rolled back, follow {RUNBOOK}",
+            "the data directory of node {this} ends at log entry {last}, but node {other} reports \
+             that it acknowledged entry {}: the directory was damaged or rolled back, for example \
+             to a disk snapshot. Restore the newer data. If it is gone, do not start the node \
+             under its old ID; rejoin as a new node. If most coordinators were rolled back, \
+             follow {RUNBOOK}",
             answer.caller_log_index
         ),
     ))
@@ -145,10 +146,10 @@ pub(crate) fn removed(this: NodeId) -> ApiError {
     ApiError::new(
         Code::PermissionDenied,
         format!(
-            "node {this} was removed from the fleet and its id is not used again: to take its host \
-             back, move the directory of its config and its data_dir away, and join anew with what \
-             `strongroom node token` prints; where certificates come from elsewhere, add it with \
-             `strongroom node add`, and start it under its new id"
+            "node {this} was removed from the fleet, and its ID cannot be reused. To reuse this \
+             host, move its config directory and data_dir away, then run the join command that \
+             `strongroom node token` prints. With an external CA, add it with `strongroom node \
+             add` and start it under its new ID"
         ),
     )
 }

@@ -43,7 +43,12 @@ async fn strangers(fleet: &Fleet) {
     let address = fleet.address(1);
     let nobody = Party::without_certificate(&fleet.pki.ca(), fleet.id);
     let refused = status(&nobody, &address).await;
-    assert_refused("no certificate", refused, Code::Unauthenticated, &["certificate", "give"]);
+    assert_refused(
+        "no certificate",
+        refused,
+        Code::Unauthenticated,
+        &["no client certificate", "connect with"],
+    );
 
     // Of another fleet: each side finds the other one out.
     let strange = FleetId::random(&SystemRandom);
@@ -62,7 +67,7 @@ async fn strangers(fleet: &Fleet) {
         "names another fleet",
         refused,
         Code::WrongFleet,
-        &[&strange.short(), &fleet.id.short(), "use a certificate of this fleet"],
+        &[&strange.short(), &fleet.id.short(), "use a certificate issued for this fleet"],
     );
     // The same through the command line.
     let cli = Cli::for_fleet(&fleet.scratch("strange-operator"), &fleet.addresses(), &files);
@@ -109,13 +114,13 @@ async fn other_clusters(
     let lease = harbour.open_upload(&address).await.expect("a lease");
     let files = other.seal(&[Content::file("a", b"not mine")]);
     let refused = other.upload(&address, &lease, &files.config).await;
-    assert_refused("another's lease", refused, Code::LeaseGone, &["begin a new upload"]);
+    assert_refused("another's lease", refused, Code::LeaseGone, &["start a new upload"]);
     let request = v1::RenewUploadRequest {
         write_id: Some(other.party.write_id()),
         lease_id: lease.id.clone(),
     };
     let refused = other.party.backup(&address).renew_upload(request).await.answer();
-    assert_refused("another's renewal", refused, Code::LeaseGone, &["begin a new upload"]);
+    assert_refused("another's renewal", refused, Code::LeaseGone, &["start a new upload"]);
     let unknown = read_bundle(&harbour.party, &address, BundleId::from_bytes([5; 32])).await;
     assert_refused("nobody's bundle", unknown, Code::BundleNotFound, &["05050505"]);
     let request = v1::ReplaceWrapsRequest {

@@ -255,7 +255,7 @@ async fn bucket_that_is_away_refuses_in_words_and_works_again_by_itself() {
         br#"{"format":"strongroom bucket","version":1,"fleet":"000102030405060708090a0b0c0d0e0f"}"#,
     );
     let refused = fleet.admin_cli().run(&["fleet", "bundles", "--to", "bucket"]).await;
-    refused.assert_refused("another fleet's", Code::WrongFleet, &["prefix of its own"]);
+    refused.assert_refused("another fleet's", Code::WrongFleet, &["separate bucket or prefix"]);
     s3.remove(MARKER);
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
     let point = harbour.backup(&fleet.address(1), &[Content::file("a", b"before")]).await;

@@ -61,7 +61,7 @@ async fn bucket_that_one_coordinator_has_alone_is_not_made_the_fleets() {
     };
     let refused = say(3).await.expect_err("the others have another one");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
-    assert!(refused.to_string().contains("not seen there by node 1 and node 2"), "{refused}");
+    assert!(refused.to_string().contains("not visible to node 1 and node 2"), "{refused}");
     assert!(!alone.objects("bundles").iter().any(|name| name.ends_with("strongroom.json")));
     say(1).await.expect("most have it");
 }
@@ -93,7 +93,7 @@ async fn bucket_of_which_one_coordinator_has_a_copy_proves_nothing_there_and_los
     assert_eq!(points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
     let finding = async || told(&fleet, 3).await;
     let message = until_in(Duration::from_secs(90), "a finding says so", finding).await;
-    assert!(message.ends_with("is not seen there by node 1 and node 2"), "{message}");
+    assert!(message.ends_with("are not visible to node 1 and node 2"), "{message}");
     assert_eq!(told(&fleet, 1).await, None);
     assert_eq!(points(&fleet, 1).await, [(2, false, true), (1, false, true)]);
 

@@ -40,7 +40,11 @@ async fn bucket_name_in_the_endpoint_is_refused_with_advice() {
     let fetch = ["snapshot", "fetch", "--config", config, out.to_str().expect("UTF-8")];
     for (done, section) in [(moved, "[bucket]"), (Cli::alone().run(&fetch).await, "[snapshots]")] {
         done.assert_refused(section, Code::Unavailable, &["from `endpoint`", section]);
-        assert!(!done.stderr.contains("majority"), "{}", done.stderr);
+        assert!(
+            !["majority", "quorum"].iter().any(|word| done.stderr.contains(word)),
+            "{}",
+            done.stderr
+        );
     }
     assert_eq!(fleet.json(0, &["fleet", "bundles", "status"]).await["home"], "disks");
     let finding = until("the scheduled snapshot fails", async || {

@@ -19,13 +19,17 @@ async fn copied_agent_is_held_back_while_the_first_is_heard_from() {
     let mut copy = agent.copied();
     copy.start().await;
     let refused = copy.try_backup().await;
-    refused.assert_refused("a copy", Code::Busy, &["copies of one directory", "127.0.0.1"]);
+    refused.assert_refused("a copy", Code::Busy, &["copies of the same directory", "127.0.0.1"]);
     until_so("people are told of both", async || is_told(&agent).await).await;
     // Whoever was killed goes on at once in its place, though the copy waits for it.
     agent.kill();
     agent.start().await;
     assert_eq!(agent.backup().await, 2);
-    copy.try_backup().await.assert_refused("the copy", Code::Busy, &["copies of one directory"]);
+    copy.try_backup().await.assert_refused(
+        "the copy",
+        Code::Busy,
+        &["copies of the same directory"],
+    );
     // When it is not heard from any more, the other one is the cluster's agent.
     agent.kill();
     assert_eq!(copy.backup().await, 3);

@@ -187,7 +187,7 @@ async fn bad_input_a_directory_or_port_in_use_is_named() {
     let mut command = fleet.node(1).command();
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
-    let parts = [&address[..], "in use by another program", "choose another address"];
+    let parts = [&address[..], "in use by another program", "change the address"];
     done.assert_refused("the same address twice", Code::AddressInUse, &parts);
     // With an address of its own, it finds the directory taken.
     let port = tests::ports::Port::reserve();
@@ -252,7 +252,7 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     fleet.node_mut(old).start();
     assert!(!fleet.node_mut(old).wait_end().await.success());
     let told = fleet.node(old).log().tail();
-    assert!(told.contains("set back to an older state") && told.contains("rejoin"), "{told}");
+    assert!(told.contains("rolled back") && told.contains("rejoin"), "{told}");
     assert!(!told.contains("node scrub"), "{told}");
 
     // Whoever leads knows it, also after all were stopped.
@@ -265,7 +265,7 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     fleet.node_mut(old).start();
     assert!(!fleet.node_mut(old).wait_end().await.success());
     let told = fleet.node(old).log().tail();
-    assert!(told.contains("set back to an older state"), "{told}");
+    assert!(told.contains("rolled back"), "{told}");
 
     // It starts before all who know: a majority's log decides, it gets all that it lacks, and people are told.
     fleet.stop_all().await;
@@ -285,7 +285,8 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     })
     .await;
     let is_of_it = |found: &serde_json::Value| {
-        tests::agent::text(found, "message").starts_with(&format!("node {old} started"))
+        tests::agent::text(found, "message")
+            .starts_with(&format!("the data directory of node {old} was"))
     };
     assert!(found.iter().all(is_of_it), "{found:?}");
     let points = fleet.admin_cli().json(&["backup", "list", "--cluster", "harbour"]).await;

@@ -249,7 +249,7 @@ async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
     assert!(made.answer().is_ok());
     let strange = FleetId::random(&SystemRandom);
     let refused = ask(strange, secret, request.clone(), "").await;
-    let parts = [&strange.short()[..], &id.short(), "make a token for this fleet"];
+    let parts = [&strange.short()[..], &id.short(), "create a token for this fleet"];
     assert_refused("another fleet's", refused, Code::WrongFleet, &parts);
     let elsewhere = ask(id, secret, request.clone(), "elsewhere:1").await;
     let parts = ["four.example:7401", "elsewhere:1"];
@@ -292,7 +292,7 @@ async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
     fleet.json(1, &["node", "remove", "coordinator-3"]).await;
     let anew = fleet.token(2, &[]).await;
     let done = fleet.join(2, &anew).await;
-    let parts = ["node 3 was removed", "move the directory of its config", "node token"];
+    let parts = ["node 3 was removed", "move its config directory", "node token"];
     done.assert_refused("a removed one", Code::PermissionDenied, &parts);
 }
 
@@ -372,7 +372,7 @@ async fn join_is_all_that_answers_without_a_certificate() {
             // This fleet has its certificates from elsewhere, and says so.
             assert_eq!(refused.code(), Code::Unavailable, "{method}: {refused}");
         } else {
-            let code = (refused.code(), refused.message().contains("give certificate and key"));
+            let code = (refused.code(), refused.message().contains("no client certificate"));
             assert_eq!(code, (Code::Unauthenticated, true), "{method}: {refused}");
         }
     }

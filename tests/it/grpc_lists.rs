@@ -219,7 +219,7 @@ async fn grpc_lists_have_filters_and_order_and_take_names_or_ids() {
     let request =
         v1::RequestActRequest { delete_cluster: quay.id.to_string(), ..Default::default() };
     let refused = acts.request_act(request).await.answer();
-    assert_refused("both", refused, Code::InvalidArgument, &["the id of another"]);
+    assert_refused("both", refused, Code::InvalidArgument, &["the ID of another"]);
 }
 
 async fn findings(fleet: &Fleet, admin: &Party, harbour: &RawCluster) {

@@ -133,7 +133,7 @@ async fn grpc_watch_tells_what_happened_after_a_list_on_every_coordinator() {
     let mut open = watch(&viewer, &fleet.address(3), after(None)).await.expect("a watch");
     assert!(fleet.node_mut(3).stop().await.success());
     let ended = until("the watch ends", async || next(&mut open).await.err()).await;
-    assert_refused::<()>("a stop", Err(ended), Code::Unavailable, &["being stopped"]);
+    assert_refused::<()>("a stop", Err(ended), Code::Unavailable, &["shutting down"]);
     // One that is alone does not pass for a quiet fleet.
     let mut open = watch(&viewer, &address, after(None)).await.expect("a watch");
     fleet.node_mut(2).kill();

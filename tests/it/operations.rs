@@ -230,7 +230,7 @@ async fn invariant_a1_an_offline_export_passes_over_a_damaged_log_and_says_so() 
     let answer = export(data, &["--out", text(&out)]).await.success().json();
     let problems = answer["problems"].to_string();
     assert!(problems.contains("is damaged at byte"), "{answer}");
-    assert!(problems.contains("newer than the snapshot is not shown"), "{answer}");
+    assert!(problems.contains("changes after the Raft snapshot are not shown"), "{answer}");
     assert!(names(&answer["exported"])[0].starts_with("harbour@"), "{answer}");
     // A snapshot is of what was committed.
     assert_eq!(answer["exported"][0]["committed_known"], true, "{answer}");
@@ -523,10 +523,10 @@ async fn operations_a_disk_that_fills_is_told_days_ahead_and_a_larger_one_takes_
         .await;
     let [(kind, message)] = &told(&fleet).await[..] else { panic!("one finding") };
     assert_eq!(kind, "disk-filling");
-    assert!(message.contains("the disk of node 1 is full in about 3 days"), "{message}");
+    assert!(message.contains("the disk of node 1 will be full in about 3 days"), "{message}");
     let status =
         Cli::finish(fleet.admin_cli().command_for_people(&["status"])).await.success().stdout;
-    assert!(status.contains("the disk of node 1 is full in about "), "{status}");
+    assert!(status.contains("the disk of node 1 will be full in about "), "{status}");
     // The policy that it names can be applied as it is printed.
     let remedy = fleet.status(2).await.findings.remove(0).remedy;
     let policy = remedy.split('`').find(|part| part.starts_with("{version")).expect("a policy");

@@ -166,7 +166,7 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     assert_eq!(told.matches("strongroom restore --point").count(), 3, "{told}");
     let to = fleet.scratch("never");
     let gone = agent.restore(&["--point", "3"], &to).await;
-    gone.assert_refused("a point that went", Code::PointNotFound, &["policy may have let it go"]);
+    gone.assert_refused("a point that went", Code::PointNotFound, &["may have been pruned"]);
     let early = agent.restore(&["--at", "2020-01-01"], &to).await;
     early.assert_refused("a time before all", Code::PointNotFound, &["--point harbour@2"]);
     let audit = cli.json(&["audit", "list", "--act", "remove-points"]).await.to_string();

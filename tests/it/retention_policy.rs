@@ -93,7 +93,7 @@ async fn first_policy_after(old: &Path) {
     assert!(for_people(&ann, &["policy", "show"]).await.starts_with("no policy: every point"));
 
     let failed = ann.run(&["policy", "apply", file]).await;
-    let said = ["fleet.yaml line 11: the test fails: harbour gets last: 1, and not 2"];
+    let said = ["fleet.yaml line 11: test failed: harbour has last: 1, expected 2"];
     failed.assert_refused("a label is missing", Code::InvalidConfig, &said);
     let other = operator(&fleet, "otto", Role::Operator);
     other.run(&label).await.assert_refused("no admin", Code::PermissionDenied, &[]);

@@ -36,7 +36,7 @@ async fn sandboxed_agent_is_not_mistaken_for_a_copy_after_a_crash() {
         let process = Process::start("agent", &mut sandboxed(&agent.run_command()), &log);
         until("the agent takes a backup", async || {
             let done = agent.try_backup().await;
-            assert!(!done.stderr.contains("copies of one directory"), "{}", done.stderr);
+            assert!(!done.stderr.contains("copies of the same directory"), "{}", done.stderr);
             (done.exit == 0).then_some(())
         })
         .await;

@@ -94,7 +94,7 @@ async fn snapshot_is_saved_through_any_node_and_inspected_without_one() {
     refused.assert_refused("a flipped bit", Code::Damaged, &["bad.snapshot"]);
     std::fs::write(out("short.snapshot"), &bytes[..middle]).expect("written");
     let refused = alone.run(&["snapshot", "inspect", &out("short.snapshot")]).await;
-    refused.assert_refused("a short file", Code::Damaged, &["cut short"]);
+    refused.assert_refused("a short file", Code::Damaged, &["truncated"]);
     // Without any coordinator there is no snapshot, and no file.
     let refused = cli.run(&["snapshot", "save", &out("d.snapshot")]).await;
     refused.assert_refused("nobody there", Code::Unavailable, &["cannot connect"]);

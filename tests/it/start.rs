@@ -39,7 +39,7 @@ async fn bad_input_a_coordinators_config_is_refused_with_place_and_remedy() {
             "timings that cannot be",
             "[raft]",
             "[raft]\nheartbeat_ms = 500",
-            &["heartbeat_ms 500", "at most half"],
+            &["heartbeat_ms (500)", "at most half"],
         ),
         ("not among the members", "node_id = 1", "node_id = 9", &["node_id 9", "list every"]),
         (
@@ -48,7 +48,7 @@ async fn bad_input_a_coordinators_config_is_refused_with_place_and_remedy() {
             "address = \"https://127.0.0.1",
             &["members.address", "names a protocol", "write HOST:PORT, as in 10.0.0.1:7401"],
         ),
-        ("a limit too low", "request_bytes_max = ", "request_bytes_max = 1#", &["raise it"]),
+        ("a limit too low", "request_bytes_max = ", "request_bytes_max = 1#", &["at least 2 MiB"]),
     ];
     let original = std::fs::read_to_string(fleet.node(1).config()).expect("read");
     let path = fleet.node(1).config().display().to_string();
@@ -66,12 +66,12 @@ async fn bad_input_a_coordinators_config_is_refused_with_place_and_remedy() {
     problems.assert_none();
     // A config that is not there, a certificate of somebody else.
     let done = Cli::alone().run(&["coordinator", "run", "--config", "/nowhere/c.toml"]).await;
-    done.assert_refused("no file", Code::InvalidConfig, &["/nowhere/c.toml", "give the path"]);
+    done.assert_refused("no file", Code::InvalidConfig, &["/nowhere/c.toml", "check the path"]);
     let _ = fleet.pki.issue("node-1", Who::Coordinator(NodeId::new(2)));
     let mut command = fleet.node(1).command();
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
-    let parts = ["node-1.pem", "coordinator 2", "give each its own"];
+    let parts = ["node-1.pem", "coordinator 2", "needs its own certificate"];
     done.assert_refused("another node's certificate", Code::InvalidConfig, &parts);
     std::fs::remove_file(fleet.directory().join("pki/node-1.key")).expect("removed");
     let mut command = fleet.node(1).command();

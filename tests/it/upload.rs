@@ -70,7 +70,7 @@ async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
             "a stream that ends early",
             sending.finish().await,
             Code::Unavailable,
-            &[&format!("ended at {cut} of {}", sealed.file.len()), "continue from there"],
+            &[&format!("ended after {cut} of {}", sealed.file.len()), "resume from that offset"],
         );
         assert!(!is_anywhere(fleet, sealed.id()));
         assert_eq!(
@@ -82,7 +82,7 @@ async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
     let gap = RawCluster::begin_of(&lease, &sealed, 2 * third as u64 + 10);
     let sending = cluster.begin(&address, gap);
     sending.send(&sealed.file[2 * third + 10..]).await;
-    assert_refused("a gap", sending.finish().await, Code::Unavailable, &["begin there"]);
+    assert_refused("a gap", sending.finish().await, Code::Unavailable, &["resume from the end"]);
     // The last part alone completes it.
     let sending = cluster.begin(&address, RawCluster::begin_of(&lease, &sealed, 2 * third as u64));
     sending.send(&sealed.file[2 * third..]).await;

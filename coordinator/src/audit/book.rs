@@ -21,19 +21,19 @@ pub(crate) const PER_SEGMENT: u64 = AUDIT_SEGMENT_ENTRIES as u64;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Lack {
     /// There is no such file.
-    #[error("it is missing")]
+    #[error("the file is missing")]
     Missing,
     /// It is not what it was.
-    #[error("it is damaged or was changed: {0}")]
+    #[error("the file is damaged or was modified: {0}")]
     Damaged(ChainError),
     /// The disk says no.
-    #[error("it cannot be read: {0}")]
+    #[error("cannot read the file: {0}")]
     Io(io::Error),
 }
 
 /// A segment that cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("segment {segment} of the audit log (entries {} to {}): {lack}", first(*segment), last(*segment))]
+#[error("audit log segment {segment} (entries {} to {}): {lack}", first(*segment), last(*segment))]
 pub(crate) struct Problem {
     pub(crate) segment: u64,
     /// Where it must end.
@@ -115,7 +115,7 @@ impl Book {
         let bytes = segment.encode();
         match self.inner.files.read(number) {
             Ok(Some(found)) if found == bytes => return Ok(()),
-            Ok(Some(_)) => self.set_aside(number, "it was not what the log says")?,
+            Ok(Some(_)) => self.set_aside(number, "its content does not match the Raft log")?,
             // What cannot be read is written anew.
             Ok(None) | Err(_) => {}
         }
@@ -126,7 +126,12 @@ impl Book {
     pub(crate) fn set_aside(&self, segment: u64, what: &str) -> io::Result<()> {
         let aside = self.inner.files.put_aside(segment)?;
         let damage = Damage { segment, what: what.to_owned(), aside };
-        tracing::error!(event = "audit_segment_damaged", segment, what, "put aside");
+        tracing::error!(
+            event = "audit_segment_damaged",
+            segment,
+            what,
+            "quarantined a damaged audit log segment"
+        );
         lock(&self.inner.damages).push(damage);
         Ok(())
     }

@@ -32,7 +32,7 @@ pub(crate) async fn keep(env: &Env, raft: &RaftNode, peers: &Peers, book: &Book)
         Keeper { env, raft, peers, book, whole: BTreeSet::new(), since_ms: 0, in_vain: 0 };
     loop {
         if let Err(error) = keeper.round().await {
-            tracing::debug!(%error, "the audit log is not looked after yet; it will be");
+            tracing::debug!(%error, "audit log maintenance failed; will retry");
         }
         tokio::select! {
             () = tokio::time::sleep(ROUND) => {}
@@ -89,7 +89,7 @@ impl Keeper<'_> {
             let (book, what) = (self.book.clone(), problem.lack.to_string());
             let aside = self.blocking(move || book.set_aside(segment, &what)).await?;
             if let Err(error) = aside {
-                tracing::warn!(segment, %error, "a damaged segment cannot be put aside");
+                tracing::warn!(segment, %error, "cannot quarantine a damaged audit log segment");
             }
             telemetry::audit_segment("damaged");
         }
@@ -130,8 +130,8 @@ impl Keeper<'_> {
             Some(_) if self.in_vain < ROUNDS_IN_VAIN => return Ok(()),
             lacks => lacks.map(|problem| {
                 incomplete.raise(format!(
-                    "node {this} lacks entries of the audit log, and no other coordinator gives them: \
-                     {problem}"
+                    "node {this} is missing audit log entries and cannot fetch them from another \
+                     coordinator: {problem}"
                 ))
             }),
         };
@@ -162,8 +162,8 @@ fn damaged(this: NodeId, damage: &Damage) -> RaiseFinding {
     let segment = damage.segment;
     let name = damage.aside.file_name().unwrap_or_default().to_string_lossy().into_owned();
     Topic::new(&AUDIT_SEGMENT_DAMAGED, Scope::Node(this), segment).raise(format!(
-        "node {this} found entries {} to {} of the audit log changed on its disk ({}), put the \
-         file aside as {name} and takes a good one from another coordinator",
+        "node {this} found that audit log entries {} to {} were modified on its disk ({}); it \
+         quarantined the file as {name} and is fetching an intact copy from another coordinator",
         first(segment),
         last(segment),
         damage.what

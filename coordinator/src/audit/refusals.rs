@@ -103,7 +103,7 @@ pub(crate) async fn report(env: &Env, raft: &RaftNode, refusals: &Refusals) {
                 command: Command::RecordAct(Box::new(command)),
             };
             if let Err(error) = raft.propose(request).await {
-                tracing::debug!(%error, "a refusal is not recorded yet; it will be");
+                tracing::debug!(%error, "cannot record a denied request in the audit log; will retry");
                 let now_ms = env.clock.elapsed_millis();
                 refusals.put_back((actor, act, code), sender, count, now_ms);
                 tokio::time::sleep(ROUND).await;

@@ -33,7 +33,7 @@ impl CertificatesConfig {
         for (key, seconds) in all {
             if seconds.is_some_and(|seconds| seconds < SECONDS_MIN) {
                 problems.push(format!(
-                    "certificates.{key}: less than {SECONDS_MIN} leaves no time to renew it; raise it"
+                    "certificates.{key}: must be at least {SECONDS_MIN} to leave time for renewal"
                 ));
             }
         }

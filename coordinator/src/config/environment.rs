@@ -66,7 +66,7 @@ pub(super) fn apply(table: &mut Table, overrides: Vec<Override>) -> Result<(), V
     let mut problems = Vec::new();
     for Override { name, path, value } in overrides {
         if put(table, &path, value).is_none() {
-            problems.push(format!("{name}: there is no such key; correct its name"));
+            problems.push(format!("{name}: unknown config key; check the variable's name"));
         }
     }
     if problems.is_empty() { Ok(()) } else { Err(problems) }

@@ -71,7 +71,7 @@ impl Settings {
             toml::from_str(&text).map_err(|error| bad(error.message().to_owned()))?;
         let sections = sections_of(&table);
         if sections.is_empty() {
-            return Err(bad(format!("it has none of the sections {}", SECTIONS.join(", "))));
+            return Err(bad(format!("the file has none of the sections {}", SECTIONS.join(", "))));
         }
         Ok(Self::read(sections, path.parent().unwrap_or(Path::new(""))))
     }
@@ -104,8 +104,9 @@ impl Settings {
     /// # Errors
     /// `INVALID_CONFIG` when it is no TOML, or names files that are not where they belong.
     pub fn received(text: &str, files: Vec<SettingsFile>) -> Result<Self, ApiError> {
-        let table: toml::Table = toml::from_str(text)
-            .map_err(|error| refused(format!("the fleet's settings: {}", error.message())))?;
+        let table: toml::Table = toml::from_str(text).map_err(|error| {
+            refused(format!("invalid shared fleet settings: {}", error.message()))
+        })?;
         let belongs = |file: &SettingsFile| {
             let mut names = SECTIONS.iter().flat_map(|section| {
                 FILES.iter().map(move |key| format!("{DIRECTORY}/{section}.{key}"))
@@ -113,7 +114,10 @@ impl Settings {
             names.any(|name| name == file.path)
         };
         match files.iter().find(|file| !belongs(file)) {
-            Some(file) => Err(refused(format!("the fleet's settings name {:?}", file.path))),
+            Some(file) => Err(refused(format!(
+                "the shared fleet settings include an unexpected file {:?}",
+                file.path
+            ))),
             None => Ok(Self { table: sections_of(&table), files }),
         }
     }

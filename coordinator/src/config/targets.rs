@@ -48,7 +48,7 @@ impl BucketConfig {
             Some(path) => {
                 let text = read(InputLimit::CREDENTIAL, path)?;
                 let text = file_text(&text)
-                    .ok_or_else(|| refused(format!("{} is no text", path.display())))?;
+                    .ok_or_else(|| refused(format!("{} is not a text file", path.display())))?;
                 BucketSettings::read_options(&text)
                     .map_err(|error| refused(format!("{}: {error}", path.display())))?
             }
@@ -166,8 +166,9 @@ impl SnapshotsConfig {
             InputLimit::CONFIG.read_text(path).map_err(|error| refused(error.to_string()))?;
         let sections: Sections =
             toml::from_str(&text).map_err(|error| refused(error.message().to_owned()))?;
-        let file =
-            sections.snapshots.ok_or_else(|| refused("no section [snapshots]".to_owned()))?;
+        let file = sections
+            .snapshots
+            .ok_or_else(|| refused("the [snapshots] section is missing".to_owned()))?;
         let mut problems = Vec::new();
         let directory = path.parent().unwrap_or(Path::new(""));
         let config = file.check(directory, &mut problems);
@@ -198,7 +199,9 @@ impl SnapshotsFile {
         };
         let before = problems.len();
         if to.url.is_empty() {
-            problems.push("snapshots.to: missing; say where they are saved".to_owned());
+            problems.push(
+                "snapshots.to: missing; set it to the directory or bucket for snapshots".to_owned(),
+            );
         } else {
             to.check("snapshots", problems);
         }
@@ -207,7 +210,7 @@ impl SnapshotsFile {
             *problem = problem.replacen("snapshots.url", "snapshots.to", 1);
         }
         if self.keep_last == 0 {
-            problems.push("snapshots.keep_last: 0 would keep none; say at least 1".to_owned());
+            problems.push("snapshots.keep_last: must be at least 1".to_owned());
         }
         if !(1..=STALE_HOURS_MAX).contains(&self.stale_after_hours) {
             problems.push(format!(

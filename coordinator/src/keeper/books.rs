@@ -28,7 +28,7 @@ impl Keeper {
         if let Err(error) = flush(&self.inner.env, &self.inner.ledger).await {
             tracing::warn!(
                 error = super::chain(&error),
-                "the ledger could not be flushed; the next start rebuilds it"
+                "cannot flush the bundle ledger; it will be rebuilt at the next start"
             );
         }
     }

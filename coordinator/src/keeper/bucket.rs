@@ -39,8 +39,9 @@ impl Inner {
             ApiError::new(
                 Code::Unavailable,
                 format!(
-                    "node {} has no [bucket] in its config, and the bundles are kept in one: give \
-                     it the one of the others; meanwhile ask another node",
+                    "bundles are stored in a bucket, but node {} has no [bucket] section in its \
+                     config; copy the section from another coordinator, and use another node \
+                     until then",
                     self.this
                 ),
             )
@@ -51,7 +52,7 @@ impl Inner {
     /// and nothing goes there.
     pub(super) fn find_mark(&self) -> Result<(), ApiError> {
         let state = self.raft.local().state;
-        let nobodys = || ApiError::new(Code::Unavailable, "no fleet was created here yet");
+        let nobodys = || ApiError::new(Code::Unavailable, "the fleet is not initialized yet");
         let fleet = state.fleet().ok_or_else(nobodys)?.id;
         marker::find(self.objects(LogIndex::new(0))?.bucket(), fleet)
     }
@@ -118,13 +119,14 @@ pub(super) fn look_at(
         Ok(_) => Err(ApiError::new(
             Code::Unavailable,
             format!(
-                "{} gives other bytes of bundle {} at each read: look at the way to it",
+                "{} returns different data for bundle {} on each read; check the network path to \
+                 the bucket",
                 store.bucket(),
                 bundle.short()
             ),
         )),
         Err(error) => {
-            tracing::warn!(%bundle, %error, "a damaged object stays where it is");
+            tracing::warn!(%bundle, %error, "cannot quarantine a damaged bucket object");
             Ok(Found::Damaged)
         }
     }
@@ -165,7 +167,8 @@ impl Keeper {
             Outcome::Refused(coordinator_core::Refusal::BundlesOnDisks) => {
                 return Err(ApiError::new(
                     Code::Unavailable,
-                    "bundles go to the coordinators' disks again: send it once more",
+                    "bundle storage has switched back to the coordinators' disks; upload the \
+                     bundle again",
                 ));
             }
             Outcome::Refused(refusal) => {
@@ -305,7 +308,7 @@ impl Keeper {
         self.report_lost_object(bundle, generation).await?;
         Err(ApiError::new(
             Code::BundleNotFound,
-            format!("the bucket has no good object of bundle {}", bundle.short()),
+            format!("the bucket has no intact copy of bundle {}", bundle.short()),
         ))
     }
 

@@ -56,7 +56,7 @@ impl Keeper {
                         break;
                     }
                     if let Err(error) = self.scrub_object(bundle, generation).await {
-                        tracing::warn!(%bundle, %error, "an object could not be scrubbed");
+                        tracing::warn!(%bundle, %error, "cannot scrub a bucket object");
                     }
                     let pause = bytes * 1000 / config.bytes_per_second.max(1);
                     tokio::time::sleep(Duration::from_millis(pause)).await;

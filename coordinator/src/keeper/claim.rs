@@ -66,7 +66,7 @@ impl Keeper {
         }
         Err(ApiError::new(
             Code::Unavailable,
-            format!("bundle {} was removed with an ended upload; send it again", id.short()),
+            format!("bundle {} was removed when its upload ended; upload it again", id.short()),
         ))
     }
 

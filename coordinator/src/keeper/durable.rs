@@ -98,7 +98,7 @@ impl Keeper {
         let mut fatal = self.inner.fatal.subscribe();
         match fatal.wait_for(Option::is_some).await {
             Ok(reason) => reason.clone().unwrap_or_default(),
-            Err(_) => "the keeper has ended".to_owned(),
+            Err(_) => "the bundle manager has stopped".to_owned(),
         }
     }
 }
@@ -106,7 +106,9 @@ impl Keeper {
 fn ended(reason: &str) -> ApiError {
     ApiError::new(
         Code::Unavailable,
-        format!("this coordinator ends, because its disk failed ({reason}); ask another"),
+        format!(
+            "this coordinator is stopping because its disk failed ({reason}); use another coordinator"
+        ),
     )
 }
 

@@ -38,7 +38,7 @@ pub(crate) async fn keep_erased(keeper: &Keeper) {
         match keeper.erase(&owed, &mut forgetting).await {
             Ok(()) => forgetting = None,
             Err(error) => {
-                tracing::info!(%error, "keys of a deleted cluster are not all gone from here yet");
+                tracing::info!(%error, "cannot finish erasing a deleted cluster's keys on this node; will retry");
                 tokio::time::sleep(AGAIN).await;
             }
         }
@@ -75,10 +75,12 @@ impl Keeper {
                     event = "keys_erased",
                     cluster = %erasure.cluster,
                     act = act.get(),
-                    "nothing is left here of the keys of a deleted cluster"
+                    "erased a deleted cluster's keys on this node"
                 ),
                 // Forgotten meanwhile: nobody waits for it.
-                Outcome::Refused(refusal) => tracing::info!(%refusal, "an erasure is not known"),
+                Outcome::Refused(refusal) => {
+                    tracing::info!(%refusal, "the key erasure report was rejected")
+                }
                 outcome => return Err(ApiError::new(Code::Internal, format!("{outcome:?}"))),
             }
         }

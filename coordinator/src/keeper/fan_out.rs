@@ -121,7 +121,7 @@ impl Queue {
             // Its task has ended: its result tells why.
             Ok(Err(_)) => self.is_over = true,
             Err(_) => {
-                tracing::debug!(peer = self.node.get(), "left a peer's copy behind");
+                tracing::debug!(peer = self.node.get(), "stopped waiting for a slow peer's copy");
                 self.left_behind.cancel();
                 self.is_over = true;
             }

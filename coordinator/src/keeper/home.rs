@@ -45,7 +45,7 @@ async fn keep_moving(keeper: &Keeper, is_trial: bool) {
         let is_busy = match keeper.move_on(is_trial).await {
             Ok(is_busy) => is_busy,
             Err(error) => {
-                tracing::debug!(%error, "the bundles' home: a round is not complete");
+                tracing::debug!(%error, "bundle storage maintenance failed; will retry");
                 false
             }
         };
@@ -107,7 +107,7 @@ impl Keeper {
         // A bucket that is gone must not hold up the move away from it; the look at it tells people.
         let deleted = if is_trial { Ok(0) } else { self.delete_given_up().await };
         let deleted = deleted.unwrap_or_else(|error| {
-            tracing::debug!(%error, "objects that nobody needs are not deleted yet");
+            tracing::debug!(%error, "cannot delete unreferenced bucket objects; will retry");
             0
         });
         let home = *view.state.home();
@@ -133,7 +133,9 @@ impl Keeper {
             let command = SetBundleHome::Settle { began: home.began };
             let request = core_request(None, Command::SetBundleHome(command));
             match raft.propose_here(request).await?.0 {
-                Outcome::Refused(refusal) => tracing::debug!(%refusal, "the move goes on"),
+                Outcome::Refused(refusal) => {
+                    tracing::debug!(%refusal, "the bundle migration is not finished yet")
+                }
                 _ => {
                     tracing::info!(event = "bundles_moved", to = home.to.as_str(), "bundles moved");
                     self.wake();
@@ -208,7 +210,7 @@ impl Keeper {
         let copies = missing.into_iter().map(|(bundle, bytes)| async move {
             let copied = self.copy_one(bundle, bytes, home.copies).await;
             if let Err(error) = &copied {
-                tracing::warn!(%bundle, %error, "a bundle was not copied to the bucket yet");
+                tracing::warn!(%bundle, %error, "cannot copy a bundle to the bucket; will retry");
             }
             copied.ok().map(|()| bundle)
         });
@@ -262,7 +264,7 @@ impl Keeper {
                 Ok(strangers) if strangers.is_empty() => {}
                 Ok(strangers) => differs = Some(self.told_apart(&strangers)),
                 Err(error) => {
-                    unreachable = Some(format!("node {this} does not reach the bucket: {error}"));
+                    unreachable = Some(format!("node {this} cannot reach the bucket: {error}"));
                 }
             }
         }
@@ -316,7 +318,7 @@ fn copy(inner: &Inner, bundle: BundleId, bytes: u64, generation: LogIndex) -> Re
     while at < bytes {
         let piece = inner.store.read_range(&bundle, at, PIECE_BYTES).map_err(store_error)?;
         if piece.is_empty() {
-            return Err(ApiError::new(Code::Damaged, "this node's copy is too short"));
+            return Err(ApiError::new(Code::Damaged, "this node's copy is truncated"));
         }
         objects.write(&bundle, at, &piece).map_err(store_error)?;
         at += piece.len() as u64;

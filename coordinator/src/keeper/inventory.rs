@@ -148,7 +148,7 @@ pub(super) async fn keep(keeper: &Keeper) {
                 (look, took * REST_PER_WORK)
             }
             Err(error) => {
-                tracing::warn!(%error, "nobody knows what the bucket holds now");
+                tracing::warn!(%error, "cannot list the bucket's contents");
                 // How long it hung says nothing of the next one.
                 let took = looks.last.borrow().took;
                 (Look { began_ms, at: None, doubted: Arc::default(), took }, REST_AFTER_ERROR)
@@ -228,7 +228,7 @@ impl Keeper {
                 Ok(true) => lost.push(object),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::debug!(bundle = %object.0, %error, "an object could not be looked at");
+                    tracing::debug!(bundle = %object.0, %error, "cannot inspect a bucket object");
                     doubted.insert(object);
                 }
             }
@@ -310,7 +310,7 @@ impl Keeper {
         if home.to == BundleHome::Disks {
             for (bundle, generation) in found {
                 if let Err(error) = self.bring_from_bucket(bundle, generation).await {
-                    tracing::warn!(%bundle, %error, "what the bucket shows again is not here yet");
+                    tracing::warn!(%bundle, %error, "cannot fetch a bundle that reappeared in the bucket; will retry");
                 }
             }
             self.wake();
@@ -326,11 +326,13 @@ impl Keeper {
                 Ok(()) => {
                     present.insert(bundle);
                 }
-                Err(error) => tracing::warn!(%bundle, %error, "what was put back is no good"),
+                Err(error) => {
+                    tracing::warn!(%bundle, %error, "an object that reappeared in the bucket is not usable")
+                }
             }
         }
         if let Err(error) = self.confirm_bucket().await {
-            tracing::warn!(%error, "what was put back into the bucket is not recorded yet");
+            tracing::warn!(%error, "cannot record objects that reappeared in the bucket; will retry");
             return;
         }
         let present: Vec<BundleId> = present.into_iter().collect();
@@ -342,7 +344,7 @@ impl Keeper {
                 gone: vec![],
             });
             if let Err(error) = self.inner.raft.propose(core_request(None, command)).await {
-                tracing::warn!(%error, "what was put back into the bucket is not recorded yet");
+                tracing::warn!(%error, "cannot record objects that reappeared in the bucket; will retry");
             }
         }
     }

@@ -32,8 +32,8 @@ pub(super) fn find(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
         ApiError::new(
             Code::Unavailable,
             format!(
-                "{bucket} has no {MARKER}, so it does not pass for the fleet's: mount the share, or \
-                 correct [bucket]; if it is the right one all the same, say `strongroom fleet \
+                "{bucket} has no {MARKER}, so it is not recognized as this fleet's bucket; mount \
+                 the share or correct [bucket]. If it is the right bucket, run `strongroom fleet \
                  bundles --to bucket` again"
             ),
         )
@@ -82,7 +82,7 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
         Some(found) if found.format == FORMAT && found.fleet != fleet => Err(ApiError::new(
             Code::WrongFleet,
             format!(
-                "{bucket} is of fleet {}: give each fleet a bucket or a prefix of its own",
+                "{bucket} belongs to fleet {}; use a separate bucket or prefix for each fleet",
                 found.fleet
             ),
         )),
@@ -90,21 +90,21 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
         Some(found) if found.format == FORMAT && found.version < VERSION => Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "{MARKER} in {bucket} has version {}, which no released strongroom wrote: delete \
-                 it, and say `strongroom fleet bundles --to bucket` again",
+                "{MARKER} in {bucket} has version {}, which no strongroom release wrote; delete \
+                 it and run `strongroom fleet bundles --to bucket` again",
                 found.version
             ),
         )),
         Some(found) if found.format == FORMAT => Ok(()),
         Some(_) | None => Err(ApiError::new(
             Code::Damaged,
-            format!("{MARKER} in {bucket} is not a fleet's mark: use another prefix"),
+            format!("{MARKER} in {bucket} is not a strongroom marker file; use another prefix"),
         )),
     }
 }
 
 fn failed(error: &dyn std::error::Error) -> ApiError {
-    ApiError::new(Code::Unavailable, format!("{}; look at [bucket]", super::chain(error)))
+    ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", super::chain(error)))
 }
 
 #[cfg(test)]

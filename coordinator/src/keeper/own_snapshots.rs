@@ -38,8 +38,8 @@ fn finding(this: NodeId, snapshot: &DamagedSnapshot) -> Command {
     let mut reason = chain(&*snapshot.error);
     reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
     let message = format!(
-        "node {this} found a snapshot of its state damaged when it started, put it aside and \
-         went on with the one before and the log; nothing is lost: {reason}"
+        "node {this} found a damaged Raft snapshot at startup, quarantined it, and recovered from \
+         the previous snapshot and the log without data loss: {reason}"
     );
     Topic::new(&SNAPSHOT_DAMAGED, Scope::Node(this), name).raise(message).into()
 }
@@ -112,7 +112,11 @@ mod tests {
         let (key, found) = state.findings().next().unwrap();
         assert_eq!((key.scope, &*key.kind), (Scope::Node(THIS), "snapshot-damaged"));
         assert_eq!(found.severity, Severity::Warning);
-        assert!(found.message.contains("node 1 found a snapshot"), "{}", found.message);
+        assert!(
+            found.message.contains("node 1 found a damaged Raft snapshot"),
+            "{}",
+            found.message
+        );
         assert!(found.message.contains(&*newest.to_string_lossy()), "{}", found.message);
         assert!(found.remedy.contains("disk"), "{}", found.remedy);
 

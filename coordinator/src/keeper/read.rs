@@ -39,7 +39,7 @@ impl Keeper {
         if offset > total {
             return Err(ApiError::new(
                 Code::InvalidArgument,
-                format!("offset {offset} is behind the bundle's end at {total}"),
+                format!("offset {offset} is past the end of the bundle ({total} bytes)"),
             ));
         }
         let end = match length {
@@ -62,7 +62,7 @@ impl Keeper {
             self.wake();
             return Err(ApiError::new(
                 Code::BundleNotFound,
-                format!("node {} has no good copy of {}", self.inner.this, bundle.short()),
+                format!("node {} has no intact copy of {}", self.inner.this, bundle.short()),
             ));
         }
         let total = self.length(bundle).await?;

@@ -76,7 +76,9 @@ pub(super) async fn next_piece(pieces: &mut Pieces) -> Option<Result<Bytes, ApiE
     tokio::time::timeout(SENDER_PATIENCE, pieces.next()).await.unwrap_or_else(|_| {
         Some(Err(ApiError::new(
             Code::Unavailable,
-            format!("nothing came for {SENDER_PATIENCE:?}; continue where the stream ended"),
+            format!(
+                "received no data for {SENDER_PATIENCE:?}; resume the upload from the last offset"
+            ),
         )))
     })
 }
@@ -122,7 +124,7 @@ impl Keeper {
                     Err(error) => written.and(Err(error.clone())),
                 });
                 while let Err(error) = is_wanted {
-                    tracing::debug!(bundle = %upload.bundle, %error, "is this object wanted?");
+                    tracing::debug!(bundle = %upload.bundle, %error, "cannot determine whether the uploaded object is still needed; will retry");
                     tokio::time::sleep(SETTLE_PAUSE).await;
                     is_wanted = keeper.settle_object(upload).await;
                 }
@@ -209,7 +211,7 @@ fn write(
             && let Err(error) = store.abandon(&bundle)
         {
             // What is there may be in the page cache only: the next process must not build on it.
-            tracing::warn!(%error, "could not remove what a failed write left");
+            tracing::warn!(%error, "cannot clean up after a failed write");
         }
         inner.wrote(result)
     };
@@ -218,7 +220,8 @@ fn write(
         return Err(ApiError::new(
             Code::Unavailable,
             format!(
-                "{have} bytes of bundle {} are here, the stream begins at {offset}: begin there",
+                "this node has {have} bytes of bundle {}, but the stream starts at offset \
+                 {offset}; resume from the end of the stored bytes",
                 bundle.short()
             ),
         ));
@@ -229,7 +232,7 @@ fn write(
         if end > bytes {
             return Err(ApiError::new(
                 Code::DigestMismatch,
-                format!("bundle {} is longer than the {bytes} bytes announced", bundle.short()),
+                format!("bundle {} is longer than the declared {bytes} bytes", bundle.short()),
             ));
         }
         // What an earlier try brought is not written twice.
@@ -244,7 +247,7 @@ fn write(
         return Err(ApiError::new(
             Code::Unavailable,
             format!(
-                "the stream of bundle {} ended at {have} of {bytes} bytes; continue from there",
+                "the upload of bundle {} ended after {have} of {bytes} bytes; resume from that offset",
                 bundle.short()
             ),
         ));

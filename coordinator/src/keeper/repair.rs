@@ -29,7 +29,7 @@ enum Source {
 }
 
 fn silent(limit: Duration) -> ApiError {
-    ApiError::new(Code::DeadlineExceeded, format!("the peer sent nothing for {limit:?}"))
+    ApiError::new(Code::DeadlineExceeded, format!("the peer sent no data for {limit:?}"))
 }
 
 async fn next_message(
@@ -57,7 +57,9 @@ impl Keeper {
                 let _ = report.send(keeper.repair_now(bundle).await);
             }),
         );
-        done.await.unwrap_or_else(|_| Err(ApiError::new(Code::Internal, "the repair's task ended")))
+        done.await.unwrap_or_else(|_| {
+            Err(ApiError::new(Code::Internal, "the repair task stopped unexpectedly"))
+        })
     }
 
     /// The same for somebody who waits: where the bundle is being written here already, by another
@@ -156,11 +158,14 @@ impl Keeper {
             }
         }
         let error = last.unwrap_or_else(|| {
-            ApiError::new(Code::BundleNotFound, "there is no other coordinator to ask")
+            ApiError::new(
+                Code::BundleNotFound,
+                "there is no other coordinator to fetch the bundle from",
+            )
         });
         let error = ApiError::new(
             Code::BundleNotFound,
-            format!("no coordinator has a good copy of bundle {}: {error}", bundle.short()),
+            format!("no coordinator has an intact copy of bundle {}: {error}", bundle.short()),
         );
         telemetry::repair_failed(bundle, &error);
         Err(error)
@@ -184,7 +189,7 @@ impl Keeper {
         let first = first?;
         let bytes = first.total_bytes;
         if expected.is_some_and(|expected| expected != bytes) {
-            return Err(ApiError::new(Code::Damaged, "the peer's copy has another length"));
+            return Err(ApiError::new(Code::Damaged, "the peer's copy has the wrong size"));
         }
         let copy = self.begin_local(receiving, bytes, 0);
         let mut next = Some(Ok(first));
@@ -226,7 +231,7 @@ impl Keeper {
             Err(_) => Err(ApiError::new(
                 Code::BundleNotDurable,
                 format!(
-                    "the commit names bundle {}, which no coordinator has: upload it first",
+                    "the commit refers to bundle {}, which no coordinator has; upload it first",
                     bundle.short()
                 ),
             )),
@@ -242,7 +247,8 @@ impl Keeper {
         let finding = Topic::new(&BUNDLE_DAMAGED, Scope::Node(this), &bundle);
         let due = damaged.then(|| {
             finding.raise(format!(
-                "node {this} has no good copy of bundle {bundle}, and found none at the others"
+                "node {this} has no intact copy of bundle {bundle} and found none on the other \
+                 coordinators"
             ))
         });
         if let Some(command) = finding.settle(&self.inner.raft.local().state, due) {
@@ -255,12 +261,12 @@ impl Keeper {
     pub(super) async fn record_finding(&self, command: Command) -> bool {
         match self.inner.raft.propose(core_request(None, command)).await {
             Ok((Outcome::Refused(refusal), _)) => {
-                tracing::warn!(%refusal, "a finding was refused");
+                tracing::warn!(%refusal, "a finding was rejected");
                 false
             }
             Ok(_) => true,
             Err(error) => {
-                tracing::warn!(%error, "could not record a finding");
+                tracing::warn!(%error, "cannot record a finding");
                 false
             }
         }

@@ -47,8 +47,8 @@ pub(crate) fn ended_by_full_disk(error: ApiError, room: &ReservedDisk) -> ApiErr
     ApiError::new(
         Code::NoSpace,
         format!(
-            "{}. Its disk is full: nothing that was acknowledged is lost, and a service that is always restarted goes \
-             on by itself once there is room",
+            "{}. The disk is full. No acknowledged data is lost, and a service that restarts \
+             automatically will resume once space is available",
             error.message()
         ),
     )
@@ -74,7 +74,7 @@ impl Keeper {
         };
         if let Ok(Err(error)) = self.blocking("read-disk", move |inner| Ok(look(&inner.room))).await
         {
-            tracing::debug!(%error, "the disk was not measured");
+            tracing::debug!(%error, "cannot measure free disk space");
         }
     }
 
@@ -103,7 +103,7 @@ impl Keeper {
         let was_full = finding.standing(&state).is_some();
         let due = (lacks_room || !has_room(space, was_full)).then(|| {
             finding.raise(format!(
-                "node {this} has no room for bundles: {} are free on its disk, and {} are its reserve",
+                "node {this} has no disk space for bundles: {} free, with {} reserved",
                 ByteCount::new(space.free_bytes),
                 ByteCount::new(space.reserve_bytes)
             ))
@@ -164,7 +164,7 @@ impl Inner {
     fn outlook(&self, space: Space) -> Option<Outlook> {
         let (disk, dir) = (&self.room, self.room.dir());
         if let Err(error) = disk.hold(space.reserve_bytes) {
-            tracing::warn!(%error, "could not take the room that is kept for a full disk");
+            tracing::warn!(%error, "cannot allocate the emergency disk space reserve");
         }
         let look = || {
             let now = self.env.clock.now();
@@ -180,7 +180,7 @@ impl Inner {
         match look() {
             Ok(outlook) => Some(outlook),
             Err(error) => {
-                tracing::warn!(%error, "could not keep how much of the disk is free");
+                tracing::warn!(%error, "cannot record the disk usage history");
                 None
             }
         }
@@ -247,28 +247,31 @@ fn filling(topic: &Topic, node: u64, what: Scarce, in_ms: u64, state: &State) ->
         None => "within a day".to_owned(),
     };
     let (lacks, look) = match what {
-        Scarce::Bytes => ("is full", "`df -h`"),
-        Scarce::Files => ("has no inodes left for new files", "`df -i`"),
+        Scarce::Bytes => ("will be full", "`df -h`"),
+        Scarce::Files => ("will run out of inodes", "`df -i`"),
     };
     let message = format!(
-        "the disk of node {node} {lacks} {time}, if it goes on as in the last days; then it takes no more backups"
+        "at the recent growth rate, the disk of node {node} {lacks} {time}; the node will then \
+         reject new backups"
     );
     let keeps_all = |c: &&Cluster| Plan::of(state.policies(), &c.labels) == Plan::Everything;
     let less = match state.clusters().filter(keeps_all).count() as u64 {
-        0 => "`strongroom policy show` says what is kept".to_owned(),
+        0 => "review retention with `strongroom policy show`".to_owned(),
         clusters if state.policies().is_some_and(|policies| !policies.list.is_empty()) => format!(
-            "no policy names {}, of which no point ever goes: add one to your file, such as {POLICY}",
+            "no retention policy matches {}, whose backups are never pruned: add a policy to your \
+             policy file, such as {POLICY}",
             count(clusters, "cluster")
         ),
         _ => format!(
-            "without a policy no point ever goes: save `{{version: 1, policies: [{POLICY}]}}` as fleet.yaml, see \
-             with `strongroom policy diff fleet.yaml` what would go, and `strongroom policy apply fleet.yaml` in \
-             time, since that waits"
+            "backups are never pruned without a retention policy: save `{{version: 1, policies: \
+             [{POLICY}]}}` as fleet.yaml, preview it with `strongroom policy diff fleet.yaml`, \
+             and run `strongroom policy apply fleet.yaml` early, because it takes effect after a \
+             delay"
         ),
     };
     topic.raise(message).with_remedy(format!(
-        "see what grows there ({look}); {less}; a larger disk or a bucket for the bundles helps: \
-         docs/operations/disk-full.md"
+        "check the disk usage ({look}); {less}. You can also enlarge the disk or move the bundles \
+         to a bucket; see docs/operations/disk-full.md"
     ))
 }
 
@@ -336,11 +339,11 @@ mod tests {
             filling(&Topic::of_fleet(&DISK_FILLING), 2, what, hours * HOUR_MS, &State::new())
                 .message
         };
-        assert!(told(Scarce::Bytes, 24 * 6).contains("is full in about 5 days"));
+        assert!(told(Scarce::Bytes, 24 * 6).contains("will be full in about 5 days"));
         assert_eq!(told(Scarce::Bytes, 24 * 6), told(Scarce::Bytes, 24 * 5));
-        assert!(told(Scarce::Files, 30).contains("no inodes left for new files in a day or two"));
+        assert!(told(Scarce::Files, 30).contains("run out of inodes in a day or two"));
         assert!(told(Scarce::Files, 3).contains("within a day"));
-        assert!(told(Scarce::Bytes, 24 * 27).contains("is full in about 3 weeks"));
+        assert!(told(Scarce::Bytes, 24 * 27).contains("will be full in about 3 weeks"));
     }
 
     #[test]

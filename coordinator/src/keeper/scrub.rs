@@ -101,7 +101,7 @@ impl Keeper {
             if report.checked.is_multiple_of(16) && progress.send(Ok(report.clone())).await.is_err()
             {
                 // Nobody listens any more; what was begun is finished all the same.
-                tracing::debug!("the scrub goes on unwatched");
+                tracing::debug!("the client disconnected; the scrub continues");
             }
         }
         report.done = true;
@@ -188,7 +188,7 @@ impl Keeper {
                     continue;
                 }
                 if let Err(error) = self.scrub_one(bundle).await {
-                    tracing::warn!(%bundle, %error, "a bundle could not be scrubbed");
+                    tracing::warn!(%bundle, %error, "cannot scrub a bundle");
                 }
                 let pause = row.bytes * 1_000_000 / config.bytes_per_second.max(1);
                 tokio::time::sleep(Duration::from_micros(pause).max(PAUSE_MIN)).await;

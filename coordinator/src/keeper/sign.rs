@@ -58,7 +58,7 @@ fn name(node: NodeId, sign: u128) -> String {
 }
 
 fn failed(error: &BucketError) -> ApiError {
-    ApiError::new(Code::Unavailable, format!("{}; look at [bucket]", chain(error)))
+    ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", chain(error)))
 }
 
 /// Leaves a new sign in place of the one before. In a full bucket, which holds what it holds, that one stays, and the
@@ -82,7 +82,7 @@ fn leave(
         Ok(_) => {
             for sign in left {
                 if let Err(error) = bucket.delete(&name(node, sign)) {
-                    tracing::debug!(%error, "an old sign stays in the bucket");
+                    tracing::debug!(%error, "cannot delete an old probe file from the bucket");
                 }
             }
             Ok((new, None))
@@ -130,7 +130,8 @@ impl Keeper {
         Err(ApiError::new(
             Code::Unavailable,
             format!(
-                "{}: mount the same share on every coordinator, no copy of it, and give all the same [bucket]",
+                "{}; mount the same share (not a copy) on every coordinator, and use the same \
+                 [bucket] section on all of them",
                 self.told_apart(&strangers)
             ),
         ))
@@ -140,7 +141,7 @@ impl Keeper {
     pub(super) fn told_apart(&self, strangers: &[NodeId]) -> String {
         let nodes: Vec<String> = strangers.iter().map(|node| format!("node {node}")).collect();
         format!(
-            "what node {} writes to {} is not seen there by {}",
+            "files that node {} writes to {} are not visible to {}",
             self.inner.this,
             self.bucket_url().unwrap_or_default(),
             nodes.join(" and ")

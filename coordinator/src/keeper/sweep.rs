@@ -57,7 +57,7 @@ async fn keep_bundles(keeper: &Keeper) {
         tokio::time::sleep(DEBOUNCE).await;
         let began = keeper.inner.env.clock.elapsed_millis();
         if let Err(error) = keeper.round().await {
-            tracing::warn!(%error, "housekeeping is not complete and will be tried again");
+            tracing::warn!(%error, "housekeeping failed; will retry");
         }
         let took = keeper.inner.env.clock.elapsed_millis().saturating_sub(began);
         tokio::time::sleep((Duration::from_millis(took) * REST_PER_WORK).min(REST_MAX)).await;

@@ -177,7 +177,8 @@ impl Keeper {
                     let _ = report.send(result);
                 }),
             );
-            let lost = || ApiError::new(Code::Internal, "the copy's task ended");
+            let lost =
+                || ApiError::new(Code::Internal, "the replication task stopped unexpectedly");
             let result: BoxFuture<'static, CopyResult> =
                 Box::pin(async move { (node, done.await.unwrap_or_else(|_| Err(lost()))) });
             results.push(result);
@@ -234,7 +235,7 @@ impl Keeper {
         let both = async { tokio::join!(feed, call).1 };
         tokio::time::timeout(Self::copy_limit(upload.bytes), both)
             .await
-            .map_err(|_| ApiError::new(Code::DeadlineExceeded, "the peer did not finish in time"))?
+            .map_err(|_| ApiError::new(Code::DeadlineExceeded, "timed out waiting for the peer"))?
             .map_err(ApiError::from)
             .map(drop)
     }
@@ -249,8 +250,8 @@ fn too_slow(bytes: u64) -> ApiError {
     ApiError::new(
         Code::DeadlineExceeded,
         format!(
-            "the peer held the upload up for {:?} in all, while a majority went on; look at its disk \
-             and network if it happens again",
+            "the peer delayed the upload by a total of {:?} while a quorum was ready; check its \
+             disk and network if this recurs",
             lag_max(bytes)
         ),
     )
@@ -261,8 +262,8 @@ fn no_majority(have: usize, needed: usize, last: Option<ApiError>) -> ApiError {
     ApiError::new(
         Code::BundleNotDurable,
         format!(
-            "only {have} of the {needed} coordinators needed took the bundle{cause}; the fleet \
-             lacks a majority: see `strongroom status`"
+            "only {have} of the {needed} required coordinators stored the bundle{cause}; there is \
+             no quorum. Run `strongroom status`"
         ),
     )
 }

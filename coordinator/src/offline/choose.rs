@@ -41,14 +41,17 @@ pub(super) fn choose<'a>(
     problem: impl Fn(&BundleId, u64) -> Result<Option<&'static str>, ApiError>,
 ) -> Result<(Vec<&'a PointRow>, Vec<Incomplete<'a>>), ApiError> {
     let not_found = |what: String| {
-        ApiError::new(Code::PointNotFound, format!("cluster {} has no {what} here", cluster.name))
+        ApiError::new(
+            Code::PointNotFound,
+            format!("cluster {} has no {what} in this data directory", cluster.name),
+        )
     };
     let all = || state.points(&cluster.id).rev();
     let (candidates, one_is_enough): (Vec<&PointRow>, bool) = match which {
         Which::All => (all().collect(), false),
         Which::Sequence(sequence) => {
             let point = state.point(&cluster.id, sequence);
-            let point = point.ok_or_else(|| not_found(format!("recovery point {sequence}")))?;
+            let point = point.ok_or_else(|| not_found(format!("backup {sequence}")))?;
             (vec![point], true)
         }
         Which::Newest(at) => {
@@ -58,8 +61,9 @@ pub(super) fn choose<'a>(
         }
     };
     if candidates.is_empty() {
-        let when = if matches!(which, Which::Newest(Some(_))) { " as old as that" } else { "" };
-        return Err(not_found(format!("recovery point{when}")));
+        let when =
+            if matches!(which, Which::Newest(Some(_))) { " at or before that time" } else { "" };
+        return Err(not_found(format!("backup{when}")));
     }
     let (mut complete, mut incomplete) = (Vec::new(), Vec::new());
     for row in candidates {

@@ -34,24 +34,24 @@ impl Expectation {
                 let named = || state.clusters().filter(|cluster| selector.names(&cluster.labels));
                 match named().count() as u64 {
                     found if found < *least => Some(format!(
-                        "it finds {}, and wants at least {least}",
+                        "the selector matches {}, expected at least {least}",
                         count(found, "cluster")
                     )),
                     _ => named().find_map(|cluster| self.difference(policies, cluster)),
                 }
             }
         }?;
-        Some(Problem { line: self.line, what: format!("the test fails: {what}") })
+        Some(Problem { line: self.line, what: format!("test failed: {what}") })
     }
 
     fn difference(&self, policies: &Policies, cluster: &Cluster) -> Option<String> {
         let name = &cluster.name;
         self.keep.iter().find_map(|(rule, wanted)| {
             match Plan::of(Some(policies), &cluster.labels) {
-                Plan::Everything => Some(format!("no policy names {name}")),
+                Plan::Everything => Some(format!("no policy matches {name}")),
                 Plan::Rules(keep, _) if keep.get(*rule) == *wanted => None,
                 Plan::Rules(keep, _) => Some(format!(
-                    "{name} gets {}: {}, and not {}",
+                    "{name} has {}: {}, expected {}",
                     rule.as_str(),
                     rule.show(keep.get(*rule)),
                     rule.show(*wanted)

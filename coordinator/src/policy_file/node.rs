@@ -39,7 +39,7 @@ pub(super) fn parse(text: &str) -> Result<Node, Problem> {
             let said: String = said.chars().filter(|c| !c.is_control()).take(200).collect();
             Problem {
                 line: error.location().map_or(1, line),
-                what: format!("not read as YAML: {said}"),
+                what: format!("invalid YAML: {said}"),
             }
         })?;
     Ok(node(parsed, text))
@@ -89,7 +89,7 @@ impl<'de> Visitor<'de> for Anything {
     type Value = Parsed;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text, a list or a map")
+        f.write_str("a string, a list or a map")
     }
     fn visit_unit<E: de::Error>(self) -> Result<Parsed, E> {
         Ok(Parsed::Nothing)

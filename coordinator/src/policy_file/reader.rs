@@ -52,21 +52,21 @@ impl Reader {
     fn text<'a>(&mut self, node: &'a Node, what: &str) -> Option<&'a str> {
         match &node.value {
             Value::Text(text) => Some(text),
-            _ => self.refuse(node.line, format!("{what} must be one word or number")),
+            _ => self.refuse(node.line, format!("{what} must be a single string or number")),
         }
     }
 
     fn list<'a>(&mut self, node: &'a Node, what: &str) -> Option<&'a [Node]> {
         match &node.value {
             Value::List(list) => Some(list),
-            _ => self.refuse(node.line, format!("{what} must be a list; an empty one is []")),
+            _ => self.refuse(node.line, format!("{what} must be a list; use [] for an empty list")),
         }
     }
 
     fn number(&mut self, node: &Node, what: &str, most: u64) -> Option<u64> {
         let number = self.text(node, what)?.parse().ok().filter(|number| *number <= most);
         number.or_else(|| {
-            self.refuse(node.line, format!("{what} must be a whole number from 0 to {most}"))
+            self.refuse(node.line, format!("{what} must be an integer from 0 to {most}"))
         })
     }
 
@@ -77,23 +77,28 @@ impl Reader {
         known: &[&str],
     ) -> Option<Fields<'a>> {
         let Value::Map(map) = &node.value else {
-            return self.refuse(node.line, format!("{of} must be a map of {}", known.join(", ")));
+            return self.refuse(
+                node.line,
+                format!("{of} must be a map with the keys {}", known.join(", ")),
+            );
         };
         let mut values = BTreeMap::new();
         for (key, value) in map {
             let Some(text) = self.text(key, "a key") else { continue };
             if !known.contains(&text) {
-                let what = format!("unknown key {}: {of} takes {}", quoted(text), known.join(", "));
+                let what =
+                    format!("unknown key {}: {of} accepts {}", quoted(text), known.join(", "));
                 self.refuse::<()>(key.line, what);
             } else if values.insert(text, (key.line, value)).is_some() {
-                self.refuse::<()>(key.line, format!("{text} stands twice"));
+                self.refuse::<()>(key.line, format!("duplicate key {text}"));
             }
         }
         Some(Fields { line: node.line, of, values })
     }
 
     fn required<'a>(&mut self, fields: &Fields<'a>, key: &str, example: &str) -> Option<&'a Node> {
-        let what = || format!("{} lacks {key}: write it, as in `{key}: {example}`", fields.of);
+        let what =
+            || format!("{} is missing {key}; add it, for example `{key}: {example}`", fields.of);
         fields.get(key).or_else(|| self.refuse(fields.line, what()))
     }
 
@@ -103,7 +108,7 @@ impl Reader {
         if let Some(version) = self.required(&fields, "version", "1")
             && self.text(version, "version").is_some_and(|number| number != "1")
         {
-            return self.refuse(version.line, "this program reads version 1 alone");
+            return self.refuse(version.line, "unsupported version; only version 1 is supported");
         }
         let zone = match fields.get("time_zone") {
             Some(name) => self.zone(name),
@@ -121,8 +126,10 @@ impl Reader {
         let name = self.text(node, "time_zone")?;
         let zone = TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown());
         zone.as_ref().map(Zone::of).or_else(|| {
-            let what =
-                format!("{} is no time zone: name one as in Europe/Berlin or UTC", quoted(name));
+            let what = format!(
+                "unknown time zone {}; use a name such as Europe/Berlin or UTC",
+                quoted(name)
+            );
             self.refuse(node.line, what)
         })
     }
@@ -141,8 +148,8 @@ impl Reader {
             bytes += policy.clusters.bytes();
             if bytes > SELECTOR_BYTES_MAX {
                 let what = format!(
-                    "the selectors take more than {SELECTOR_BYTES_MAX} bytes: give the clusters one \
-                     label in the place of a long list"
+                    "the selectors exceed {SELECTOR_BYTES_MAX} bytes; select the clusters by a \
+                     shared label instead of a long list"
                 );
                 return self.refuse(node.line, what);
             }
@@ -164,10 +171,10 @@ impl Reader {
         }
         if !keep.goes_by_time() && self.problems.len() == problems {
             let what = match keep.get(Rule::Last) {
-                0 => "keep keeps nothing: give it a rule, as in daily: 14",
+                0 => "keep has no rule that keeps a backup; add one, such as daily: 14",
                 _ => {
-                    "`last` alone is refused: an agent in the wrong hands could push out every point \
-                     with new ones. Add a rule by time, as in daily: 14"
+                    "`last` cannot be the only rule, because a compromised agent could displace \
+                     every backup with new ones; add a time-based rule, such as daily: 14"
                 }
             };
             return self.refuse(node.line, what);
@@ -178,7 +185,7 @@ impl Reader {
     fn name(&mut self, node: &Node) -> Option<String> {
         let name = self.text(node, "a name")?;
         check_cluster_name(name).ok().map(|()| name.to_owned()).or_else(|| {
-            let what = "is no name: use 1 to 63 lower-case letters, digits and hyphens";
+            let what = "is not a valid name; use 1 to 63 lowercase letters, digits and hyphens";
             self.refuse(node.line, format!("{} {what}", quoted(name)))
         })
     }
@@ -207,15 +214,16 @@ impl Reader {
         let seconds = length.filter(|length| length.subsec_nanos() == 0);
         let seconds = seconds.and_then(|length| u64::try_from(length.as_secs()).ok());
         seconds.filter(|seconds| *seconds <= Rule::Within.most()).or_else(|| {
-            let what = "is no length for within: write one as in 30min, 36h, 7d or 2w, of at most \
-                        36500d; months and years in days";
+            let what = "is not a valid duration for within; use a value such as 30min, 36h, 7d or 2w, up to \
+                36500d (write months and years as days)";
             self.refuse(node.line, format!("{} {what}", quoted(text)))
         })
     }
 
     fn selector(&mut self, node: &Node) -> Option<Selector> {
         let Value::Map(map) = &node.value else {
-            let what = "clusters must be a map of labels, as in {env: prod}; {} names all";
+            let what =
+                "clusters must be a map of labels, such as {env: prod}; {} matches all clusters";
             return self.refuse(node.line, what);
         };
         let mut terms = BTreeMap::new();
@@ -223,12 +231,12 @@ impl Reader {
             let label = self.text(key, "a label's key")?;
             if matches!(value.value, Value::Nothing) {
                 let what =
-                    "has no value: write a label as in `env: prod`, with a space after the colon";
+                    "has no value; write a label as `env: prod`, with a space after the colon";
                 return self.refuse(key.line, format!("{} {what}", quoted(label)));
             }
             let term = self.term(value)?;
             if label.is_empty() || terms.insert(label.to_owned(), term).is_some() {
-                return self.refuse(key.line, "a label's key is empty, or stands twice");
+                return self.refuse(key.line, "a label key is empty or duplicated");
             }
         }
         Some(Selector(terms))
@@ -245,7 +253,8 @@ impl Reader {
         let values = match &node.value {
             Value::List(list) if !list.is_empty() => list,
             Value::Text(text) if text.contains(',') => {
-                let what = "is one value with a comma in it: write a list, as in [dev, test]";
+                let what = "is a single value that contains a comma; for several values, write a list such \
+                    as [dev, test]";
                 return self.refuse(node.line, format!("{} {what}", quoted(text)));
             }
             _ => std::slice::from_ref(node),
@@ -274,8 +283,8 @@ impl Reader {
                 Of::Clusters(self.selector(selector)?, at_least.unwrap_or(1))
             }
             _ => {
-                let what = "a test has `cluster` with `expect`, or `clusters` with `expect`, \
-                            `at_least` or both; `expect` has a rule under `keep`";
+                let what = "a test needs `cluster` with `expect`, or `clusters` with `expect`, `at_least` or \
+                    both; `expect` needs a rule under `keep`";
                 return self.refuse(node.line, what);
             }
         };

@@ -99,44 +99,44 @@ fn what_is_wrong_is_refused_with_its_line() {
     let test = |test| format!("{}tests:\n  - {test}\n", keep("{daily: 1}"));
     for (text, said) in [
         (String::new(), "line 1: a policy file must be a map"),
-        ("policies: []".into(), "line 1: a policy file lacks version"),
-        ("version: 2\npolicies: []".into(), "line 1: this program reads version 1 alone"),
+        ("policies: []".into(), "line 1: a policy file is missing version"),
+        ("version: 2\npolicies: []".into(), "line 1: unsupported version"),
         ("version: 1\npolicies:".into(), "policies must be a list"),
-        ("version: 1\nversion: 1".into(), "line 2: not read as YAML: duplicate"),
+        ("version: 1\nversion: 1".into(), "line 2: invalid YAML: duplicate"),
         ("version: 1\n\tpolicies: [".into(), "found a tab"),
-        (format!("{FLEET}---\n{FLEET}"), "not read as YAML"),
-        (FLEET.replace("Berlin", "Bonn"), "line 3: \"Europe/Bonn\" is no time zone"),
+        (format!("{FLEET}---\n{FLEET}"), "invalid YAML"),
+        (FLEET.replace("Berlin", "Bonn"), "line 3: unknown time zone \"Europe/Bonn\""),
         (FLEET.replace("production", "everywhere"), "line 8: two policies are named everywhere"),
-        (FLEET.replace("production", "Prod"), "line 8: \"Prod\" is no name"),
-        (format!("{FLEET}    rpo: 15m\n"), "line 14: unknown key \"rpo\": a policy takes name"),
+        (FLEET.replace("production", "Prod"), "line 8: \"Prod\" is not a valid name"),
+        (format!("{FLEET}    rpo: 15m\n"), "line 14: unknown key \"rpo\": a policy accepts name"),
         (format!("{FLEET}drill: 1\n"), "line 14: unknown key \"drill\""),
-        (FLEET.replace("    clusters: {}\n", ""), "line 5: a policy lacks clusters"),
+        (FLEET.replace("    clusters: {}\n", ""), "line 5: a policy is missing clusters"),
         (one("", "{daily: 1}"), "clusters must be a map of labels"),
         (one("{env: }", "{daily: 1}"), "line 4: \"env\" has no value"),
         (one("{env:prod}", "{daily: 1}"), "line 4: \"env:prod\" has no value"),
-        (one("{env: !not prod}", "{daily: 1}"), "line 4: not read as YAML"),
+        (one("{env: !not prod}", "{daily: 1}"), "line 4: invalid YAML"),
         (
             one("\n      env:\n        not: a, b", "{daily: 1}"),
-            "line 6: \"a, b\" is one value with a comma",
+            "line 6: \"a, b\" is a single value that contains a comma",
         ),
-        (one("{env: []}", "{daily: 1}"), "line 4: a label's value must be one word"),
+        (one("{env: []}", "{daily: 1}"), "line 4: a label's value must be a single string"),
         (one("{env: {in: [a]}}", "{daily: 1}"), "line 4: unknown key \"in\""),
-        (one(&format!("{{a: {}}}", "x".repeat(5000)), "{daily: 1}"), "take more than 4096 bytes"),
-        (keep("{last: 5}"), "line 5: `last` alone is refused"),
-        (keep("{last: 5, daily: 0}"), "line 5: `last` alone is refused"),
-        (keep("{}"), "line 5: keep keeps nothing"),
+        (one(&format!("{{a: {}}}", "x".repeat(5000)), "{daily: 1}"), "exceed 4096 bytes"),
+        (keep("{last: 5}"), "line 5: `last` cannot be the only rule"),
+        (keep("{last: 5, daily: 0}"), "line 5: `last` cannot be the only rule"),
+        (keep("{}"), "line 5: keep has no rule"),
         (keep("{dayly: 1}"), "line 5: unknown key \"dayly\""),
-        (keep("{daily: -1}"), "line 5: daily must be a whole number"),
-        (keep("{daily: 1.5}"), "line 5: daily must be a whole number"),
-        (keep("{daily: 14d}"), "line 5: daily must be a whole number"),
-        (keep("{within: 7}"), "line 5: \"7\" is no length"),
-        (keep("{within: 6m}"), "line 5: \"6m\" is no length"),
-        (keep("{within: 1y}"), "months and years in days"),
-        (keep("{within: -1d}"), "is no length"),
-        (test("{cluster: a}"), "line 7: a test has"),
+        (keep("{daily: -1}"), "line 5: daily must be an integer"),
+        (keep("{daily: 1.5}"), "line 5: daily must be an integer"),
+        (keep("{daily: 14d}"), "line 5: daily must be an integer"),
+        (keep("{within: 7}"), "line 5: \"7\" is not a valid duration"),
+        (keep("{within: 6m}"), "line 5: \"6m\" is not a valid duration"),
+        (keep("{within: 1y}"), "months and years as days"),
+        (keep("{within: -1d}"), "is not a valid duration"),
+        (test("{cluster: a}"), "line 7: a test needs"),
         (test("{cluster: a, expect: {rpo: 1h}}"), "line 7: unknown key \"rpo\""),
-        (test("{clusters: {}}"), "line 7: a test has"),
-        (" ".repeat(BYTES_MAX + 1), "longer than the 256 KiB"),
+        (test("{clusters: {}}"), "line 7: a test needs"),
+        (" ".repeat(BYTES_MAX + 1), "exceeds the limit of 256 KiB"),
     ] {
         let refused = parse(&text).err().unwrap_or_else(|| panic!("taken: {text}"));
         assert!(refused.starts_with("f.yaml ") && refused.contains(said), "{text:.400}: {refused}");
@@ -164,18 +164,21 @@ fn a_test_that_fails_refuses_the_file() {
         ("{clusters: {env: prod}, at_least: 2, expect: {keep: {daily: 14}}}", None),
         (
             "{cluster: harbour, expect: {keep: {daily: 7}}}",
-            Some("harbour gets daily: 14, and not 7"),
+            Some("harbour has daily: 14, expected 7"),
         ),
         ("{cluster: dock, expect: {keep: {daily: 7}}}", Some("the fleet has no cluster dock")),
-        ("{clusters: {env: prod}, at_least: 3}", Some("it finds 2 clusters, and wants at least 3")),
-        ("{clusters: {}, expect: {keep: {hourly: 48}}}", Some("quay gets hourly: 0, and not 48")),
+        (
+            "{clusters: {env: prod}, at_least: 3}",
+            Some("the selector matches 2 clusters, expected at least 3"),
+        ),
+        ("{clusters: {}, expect: {keep: {hourly: 48}}}", Some("quay has hourly: 0, expected 48")),
         (
             "{clusters: {env: x}, expect: {keep: {daily: 1}}}",
-            Some("it finds 0 clusters, and wants at least 1"),
+            Some("the selector matches 0 clusters, expected at least 1"),
         ),
     ] {
         let tested = parse(&format!("{FLEET}tests:\n  - {test}\n")).unwrap().test(&state);
-        let expected = fails.map(|why| format!("f.yaml line 15: the test fails: {why}"));
+        let expected = fails.map(|why| format!("f.yaml line 15: test failed: {why}"));
         assert_eq!(tested.err().map(|error| error.message().to_owned()), expected);
     }
 }
@@ -193,7 +196,7 @@ fn the_schema_has_the_keys_that_are_read() {
         ("/definitions/test/properties/expect", test("{expect: {x: 1}}")),
     ] {
         let refused = parse(&text).unwrap_err();
-        let taken = refused.split(" takes ").nth(1).unwrap().split(';').next().unwrap();
+        let taken = refused.split(" accepts ").nth(1).unwrap().split(';').next().unwrap();
         let taken: std::collections::BTreeSet<&str> = taken.split(", ").collect();
         let keys = schema.pointer(&format!("{place}/properties")).unwrap().as_object().unwrap();
         assert_eq!(taken, keys.keys().map(String::as_str).collect(), "{place}");

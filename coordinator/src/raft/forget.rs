@@ -56,7 +56,10 @@ impl RaftNode {
             Ok(())
         };
         tokio::time::timeout(PATIENCE, work).await.unwrap_or_else(|_| {
-            Err(ApiError::new(Code::DeadlineExceeded, "the log is not purged yet; it goes on"))
+            Err(ApiError::new(
+                Code::DeadlineExceeded,
+                "timed out waiting for the log purge, which is still running",
+            ))
         })
     }
 }

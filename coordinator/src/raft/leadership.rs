@@ -36,7 +36,7 @@ impl RaftNode {
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                 return Err(ApiError::new(
                     Code::Unavailable,
-                    "the leader does not reach a majority; ask again",
+                    "the leader cannot reach a quorum; try again",
                 ));
             }
             Err(RaftError::Fatal(error)) => return Err(stopped(&error.to_string())),
@@ -55,7 +55,7 @@ impl RaftNode {
         let deposed = || {
             ApiError::new(
                 Code::Unavailable,
-                format!("node {} did not lead to the end; ask again", self.this),
+                format!("node {} lost leadership during the request; try again", self.this),
             )
         };
         let (_, bytes) = self.entry(request).await?;

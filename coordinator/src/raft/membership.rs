@@ -74,7 +74,7 @@ impl RaftNode {
             let answering = voters.iter().copied().filter(answers).collect();
             Voters::of(voters.clone()).have_majority(&answering)
         };
-        self.raft.wait(Some(limit)).metrics(answered, "a majority answers").await.is_ok()
+        self.raft.wait(Some(limit)).metrics(answered, "a quorum responds").await.is_ok()
     }
 
     /// On the leader: begins to replicate to a node that does not vote.
@@ -117,7 +117,7 @@ impl RaftNode {
                     ChangeMembershipError::InProgress(_) => Code::Unavailable,
                     _ => Code::Internal,
                 };
-                Err(ApiError::new(code, format!("the membership cannot change: {error}")))
+                Err(ApiError::new(code, format!("cannot change the membership: {error}")))
             }
             Err(RaftError::APIError(_)) => Err(not_leader(self.this)),
             Err(RaftError::Fatal(error)) => Err(stopped(&error.to_string())),
@@ -146,7 +146,8 @@ impl RaftNode {
         let patience = Duration::from_millis(self.timing.election_timeout_min_ms);
         let Some(target) = successor(followers, patience) else {
             tracing::info!(
-                "no other voter answers: leadership is not handed over, they will elect"
+                "cannot transfer leadership because no other voter responds; the others will \
+                 elect a leader"
             );
             return;
         };
@@ -162,7 +163,9 @@ impl RaftNode {
         if !self.membership().voters.all().contains(&target) {
             return Err(ApiError::new(
                 Code::InvalidArgument,
-                format!("node {target} does not vote, so it cannot lead: promote it first"),
+                format!(
+                    "node {target} is not a voter and cannot become the leader; promote it first"
+                ),
             ));
         }
         let failed = |error: &dyn std::fmt::Display| stopped(&error.to_string());
@@ -176,7 +179,7 @@ impl RaftNode {
             Ok(metrics) if metrics.current_leader == Some(to) => Ok(()),
             Ok(_) | Err(_) => Err(ApiError::new(
                 Code::Unavailable,
-                format!("node {target} did not become the leader; ask again"),
+                format!("node {target} did not become the leader; try again"),
             )),
         }
     }

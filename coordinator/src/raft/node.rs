@@ -196,10 +196,10 @@ impl RaftNode {
         let waiting = published.wait_for(|p| p.applied >= index);
         match tokio::time::timeout(self.timing.leader_patience(), waiting).await {
             Ok(Ok(found)) => Ok(found.clone()),
-            Ok(Err(_)) => Err(stopped("the state machine has ended")),
+            Ok(Err(_)) => Err(stopped("the state machine has stopped")),
             Err(_) => Err(ApiError::new(
                 Code::Unavailable,
-                format!("node {} lags behind log index {index}; ask again", self.this),
+                format!("node {} has not applied log index {index} yet; try again", self.this),
             )),
         }
     }
@@ -294,9 +294,9 @@ impl RaftNode {
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => {
                 Err(not_leader(self.this))
             }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => Err(
-                ApiError::new(Code::Unavailable, "the leader does not reach a majority; ask again"),
-            ),
+            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                Err(ApiError::new(Code::Unavailable, "the leader cannot reach a quorum; try again"))
+            }
             Err(RaftError::Fatal(error)) => Err(stopped(&error.to_string())),
         }
     }
@@ -316,7 +316,7 @@ impl RaftNode {
         if *stopping {
             return Err(ApiError::new(
                 Code::Unavailable,
-                format!("node {} is being stopped; ask another coordinator", self.this),
+                format!("node {} is shutting down; use another coordinator", self.this),
             ));
         }
         self.require_known(request.command.level())?;
@@ -354,7 +354,7 @@ impl RaftNode {
         let limit = self.timing.leader_patience() * 2;
         match tokio::time::timeout(limit, self.stopping.write()).await {
             Ok(mut stopping) => *stopping = true,
-            Err(_) => tracing::info!("writes through this node are not answered yet"),
+            Err(_) => tracing::info!("writes through this node are still pending"),
         }
     }
 
@@ -388,7 +388,7 @@ impl RaftNode {
             .map_err(|_| {
                 ApiError::new(
                     Code::DeadlineExceeded,
-                    "the write was not committed in time; it may be yet",
+                    "timed out waiting for the write to commit; it may still be committed",
                 )
             })??;
         let outcome = codec::decode_outcome(written.response.bytes())
@@ -459,8 +459,8 @@ impl RaftNode {
         Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "node {} knows commands up to level {max}, and this is one of level {needed}: \
-                 upgrade it, or remove its upgrade.level_max",
+                "node {} supports feature levels up to {max}, but this command requires level \
+                 {needed}; upgrade the node, or remove upgrade.level_max from its config",
                 self.this
             ),
         ))
@@ -486,12 +486,14 @@ impl RaftNode {
         // Whoever forwarded the write waits no longer than twice this.
         match tokio::time::timeout(self.timing.leader_patience() / 2, raised).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(stopped("the state machine has ended")),
+            Ok(Err(_)) => Err(stopped("the state machine has stopped")),
             Err(_) => Err(match held_back() {
                 Some(held_back) => held_back.refusal(needed, active),
                 None => ApiError::new(
                     Code::Unavailable,
-                    format!("this needs level {needed}, to which the fleet rises now; ask again"),
+                    format!(
+                        "this requires feature level {needed}, which is being activated; try again"
+                    ),
                 ),
             }),
         }
@@ -521,8 +523,8 @@ impl RaftNode {
             let error = match self.leader(asked) {
                 None => ApiError::new(
                     Code::Unavailable,
-                    "the fleet has no leader at the moment; ask again, and look at `strongroom \
-                     status` if it stays so",
+                    "the coordinators have no leader; try again, and run `strongroom status` if \
+                     this persists",
                 ),
                 Some(leader) => match tokio::time::timeout(patience, attempt(leader)).await {
                     Ok(Ok(done)) => return Ok(done),
@@ -533,7 +535,7 @@ impl RaftNode {
                     Ok(Err(error)) => error,
                     Err(_) => ApiError::new(
                         too_late,
-                        format!("the leader did not answer the {what} in {patience:?}"),
+                        format!("the leader did not respond to the {what} within {patience:?}"),
                     ),
                 },
             };
@@ -598,7 +600,7 @@ impl RaftNode {
                 return error.to_string();
             }
             if metrics.changed().await.is_err() {
-                return "raft has ended".to_owned();
+                return "Raft has stopped".to_owned();
             }
         }
     }
@@ -673,7 +675,8 @@ impl RaftNode {
                 let _ = report.send(passed_over.install(&raft, applied, vote, meta, data).await);
             }),
         );
-        let installed = done.await.map_err(|_| internal("the snapshot's task ended"))?;
+        let installed =
+            done.await.map_err(|_| internal("the snapshot task stopped unexpectedly"))?;
         let reply = installed.map_err(|error| stopped(&error.to_string()))?;
         reply.map(|r| wire::snapshot_reply(&r)).map_err(|error| stopped(&error.to_string()))
     }
@@ -693,7 +696,8 @@ fn entry_of(request: &Request) -> Result<Vec<u8>, ApiError> {
         return Err(ApiError::new(
             Code::TooLarge,
             format!(
-                "the request has {} bytes, a log entry at most {ENTRY_BYTES_MAX}: send less at once",
+                "the request has {} bytes, but a log entry is limited to {ENTRY_BYTES_MAX}; send \
+                 a smaller request",
                 bytes.len()
             ),
         ));
@@ -702,7 +706,7 @@ fn entry_of(request: &Request) -> Result<Vec<u8>, ApiError> {
         Ok(_) => Ok(bytes),
         Err(error) => Err(ApiError::new(
             Code::InvalidArgument,
-            format!("the request cannot be written to the log: {error}"),
+            format!("cannot write the request to the log: {error}"),
         )),
     }
 }
@@ -744,13 +748,13 @@ fn settings(timing: &RaftConfig, fleet: FleetId) -> Result<OpenraftConfig, ApiEr
 }
 
 pub(super) fn not_leader(this: NodeId) -> ApiError {
-    ApiError::new(Code::Unavailable, format!("node {this} is not the leader any more; ask again"))
+    ApiError::new(Code::Unavailable, format!("node {this} is no longer the leader; try again"))
 }
 
 pub(super) fn stopped(reason: &str) -> ApiError {
     ApiError::new(
         Code::Unavailable,
-        format!("this coordinator has stopped taking part ({reason}); look at its log"),
+        format!("this coordinator has stopped participating in Raft ({reason}); check its log"),
     )
 }
 

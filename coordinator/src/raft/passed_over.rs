@@ -91,7 +91,7 @@ impl PassedOver {
         let _kept = match kept {
             Ok(kept) => kept,
             Err(error) => {
-                tracing::error!(%error, "bundles that only this node's log has could not be written");
+                tracing::error!(%error, "cannot write bundles that exist only in this node's log");
                 // It only fails where Raft has ended already.
                 let _ = raft.shutdown().await;
                 return Err(error);

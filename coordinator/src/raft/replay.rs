@@ -96,8 +96,6 @@ pub(crate) fn replay(
 fn unreadable(what: &str, error: &dyn std::error::Error) -> ApiError {
     ApiError::new(
         Code::UnsupportedVersion,
-        format!(
-            "{what} cannot be understood by this program ({error}): use the strongroom that wrote it"
-        ),
+        format!("cannot decode {what} ({error}); use the strongroom version that wrote it"),
     )
 }

@@ -85,7 +85,7 @@ impl SnapshotData {
                 }
                 // The receiver sees a stream that is too short, and refuses it.
                 Err(error) => {
-                    tracing::error!(%error, "a snapshot being sent cannot be read");
+                    tracing::error!(%error, "cannot read the Raft snapshot that is being sent");
                     return;
                 }
             }
@@ -126,7 +126,7 @@ impl SnapshotData {
             written.map_err(|error| ApiError::new(Code::Internal, error.to_string())).flatten();
         if let Err(error) = &written {
             // It is sent again for as long as it takes: here is who knows why.
-            tracing::warn!(%error, "the leader's snapshot could not be kept");
+            tracing::warn!(%error, "cannot store the leader's Raft snapshot");
         }
         written
     }

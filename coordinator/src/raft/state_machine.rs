@@ -102,8 +102,8 @@ fn require_level(needed: Level, level_max: Level) -> io::Result<()> {
     Err(io::Error::new(
         io::ErrorKind::InvalidData,
         format!(
-            "the log or state is of level {needed}, and this coordinator supports up to \
-             {level_max}: start the newer strongroom, or remove upgrade.level_max from its config"
+            "the log or state requires feature level {needed}, but this coordinator supports up \
+             to {level_max}; upgrade strongroom, or remove upgrade.level_max from the config"
         ),
     ))
 }
@@ -387,7 +387,7 @@ impl RaftStateMachine<C> for StateMachine {
         if found != expected {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the snapshot covers another part of the log than was announced",
+                "the snapshot's log position differs from its metadata",
             ));
         }
         self.snapshot_time.store(state.log_time().as_millis(), Ordering::Relaxed);

@@ -83,7 +83,7 @@ impl RaftNode {
     pub(crate) async fn keep_bundles(&self) -> Result<AllStay, ApiError> {
         let answered = tokio::time::timeout(self.timing.leader_patience(), self.staying.keep());
         let all_stay = answered.await.map_err(|_| {
-            let text = "an entry that takes bundles away is not answered yet: try again later";
+            let text = "a log entry that deletes bundles is still pending; try again later";
             ApiError::new(Code::Unavailable, text)
         })?;
         self.applied(LogIndex::new(self.status().last_log_index)).await?;
@@ -106,7 +106,7 @@ impl RaftNode {
         let busy = || {
             ApiError::new(
                 Code::Busy,
-                "a snapshot with bundles is being saved, and none may go before it is done: try \
+                "cannot delete bundles while a snapshot that includes them is being saved; try \
                  again later",
             )
         };

@@ -152,8 +152,8 @@ fn unpack<M: Message + Default>(bytes: &[u8]) -> Result<M, ApiError> {
         Some((version, _)) => Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "a peer speaks version {version} of the Raft messages, this node {VERSION}: \
-                 upgrade the older one"
+                "a peer uses Raft message version {version}, but this node uses {VERSION}; \
+                 upgrade the older node"
             ),
         )),
         None => Err(malformed()),
@@ -161,7 +161,7 @@ fn unpack<M: Message + Default>(bytes: &[u8]) -> Result<M, ApiError> {
 }
 
 fn malformed() -> ApiError {
-    ApiError::new(Code::InvalidArgument, "a Raft message of a peer cannot be read")
+    ApiError::new(Code::InvalidArgument, "cannot decode a Raft message from a peer")
 }
 
 fn vote(bytes: &[u8]) -> Result<VoteOf<C>, ApiError> {

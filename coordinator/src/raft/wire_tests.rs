@@ -134,6 +134,6 @@ fn wire_snapshot_bytes_of_version_1_are_frozen() {
 fn wire_bytes_of_another_version_are_refused_in_words() {
     let newer = read_vote_reply(&[2, 8, 5]).expect_err("version 2");
     assert_eq!(newer.code(), Code::UnsupportedVersion);
-    assert!(newer.message().contains("upgrade the older one"), "{newer}");
+    assert!(newer.message().contains("upgrade the older node"), "{newer}");
     assert_eq!(read_vote_reply(&[]).expect_err("nothing").code(), Code::InvalidArgument);
 }

@@ -64,7 +64,7 @@ impl Writes {
     /// `taking`: for entries that take bundles away.
     pub(super) async fn write(&self, command: Command, taking: Option<SomeGo>) -> Answer {
         let (answer, answered) = oneshot::channel();
-        let ended = |_| stopped("it takes no more writes");
+        let ended = |_| stopped("it no longer accepts writes");
         let caller = Caller { answer, _taking: taking };
         self.0.send(Waiting { command, caller }).await.map_err(|_| ended(()))?;
         answered.await.map_err(|_| ended(()))?

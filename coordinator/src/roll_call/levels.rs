@@ -47,8 +47,8 @@ impl Levels {
             return Err(ApiError::new(
                 Code::UnsupportedVersion,
                 format!(
-                    "node {peer} has a program that supports up to level {}, and level {needed} is \
-                     needed here: upgrade it, or remove its upgrade.level_max",
+                    "node {peer} supports feature levels up to {}, but level {needed} is \
+                     required; upgrade it, or remove upgrade.level_max from its config",
                     theirs.max
                 ),
             ));
@@ -57,8 +57,8 @@ impl Levels {
             return Err(ApiError::new(
                 Code::UnsupportedVersion,
                 format!(
-                    "node {peer} needs level {} at least, and this program supports up to {}: \
-                     upgrade this one",
+                    "node {peer} requires at least feature level {}, but this coordinator \
+                     supports up to {}; upgrade this coordinator",
                     theirs.min, self.max
                 ),
             ));
@@ -77,13 +77,13 @@ impl Levels {
         let why = if self.max < Level::NEWEST {
             "remove upgrade.level_max from its config".to_owned()
         } else {
-            "start the newer strongroom".to_owned()
+            "upgrade strongroom".to_owned()
         };
         Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "the fleet is at level {active}, and this coordinator supports up to {}: it takes \
-                 no part; {why}",
+                "this coordinator cannot participate: the fleet is at feature level {active}, but \
+                 it supports only up to {}; {why}",
                 self.max
             ),
         ))
@@ -133,17 +133,17 @@ impl HeldBack {
             Self::NotHeard(node) => ApiError::new(
                 Code::Unavailable,
                 format!(
-                    "this needs level {needed}, the fleet's is {active}, and it rises when every \
-                     coordinator has told that it supports it: node {node} has not answered; ask \
-                     again once it does, or remove it"
+                    "this requires feature level {needed}, but the fleet stays at level {active} \
+                     until every coordinator reports support for it, and node {node} has not \
+                     responded; try again when it does, or remove the node"
                 ),
             ),
             Self::Older { node, max, version } => ApiError::new(
                 Code::LevelTooLow,
                 format!(
-                    "this needs level {needed}, the fleet's is {active}: node {node} runs \
-                     strongroom {version}, which supports up to level {max}; upgrade it, or remove \
-                     its upgrade.level_max"
+                    "this requires feature level {needed}, but the fleet is at level {active} \
+                     because node {node} runs strongroom {version}, which supports up to level \
+                     {max}; upgrade it, or remove upgrade.level_max from its config"
                 ),
             ),
         }
@@ -207,7 +207,7 @@ mod tests {
             (levels(ONE, TWO), levels(ONE, ONE), ONE, None),
             (levels(ONE, TWO), levels(ONE, ONE), TWO, Some("upgrade it")),
             (levels(TWO, THREE), levels(ONE, ONE), ONE, Some("upgrade it")),
-            (levels(ONE, ONE), levels(TWO, THREE), ONE, Some("upgrade this one")),
+            (levels(ONE, ONE), levels(TWO, THREE), ONE, Some("upgrade this coordinator")),
             (levels(ONE, TWO), levels(TWO, THREE), TWO, None),
         ] {
             let checked = own.check_peer(node, theirs, active);
@@ -230,6 +230,6 @@ mod tests {
         assert!(levels(ONE, ONE).check_fleet(TWO).unwrap_err().message().contains("level_max"));
         let next = Level::new(Level::NEWEST.get() + 1);
         let newer = levels(ONE, Level::NEWEST).check_fleet(next).unwrap_err();
-        assert!(newer.message().contains("start the newer"), "{newer}");
+        assert!(newer.message().contains("upgrade strongroom"), "{newer}");
     }
 }

@@ -95,7 +95,9 @@ impl Marks {
             match env.blocking("write-marks", writing).await {
                 Ok(Ok(())) => written = known,
                 // What is wrong with the disk is told where something depends on it.
-                failed => tracing::debug!(?failed, "what the others acknowledged is not noted"),
+                failed => {
+                    tracing::debug!(?failed, "cannot save the peers' acknowledged log positions")
+                }
             }
         }
     }

@@ -91,8 +91,12 @@ impl Caller<'_> {
     async fn catch_up(&self) -> Result<(), ApiError> {
         // Who is deposed meanwhile may never be answered.
         let asked = tokio::time::timeout(self.raft.patience(), self.raft.read_index()).await;
-        let late =
-            |_| ApiError::new(Code::Unavailable, "no majority confirmed this leader in time");
+        let late = |_| {
+            ApiError::new(
+                Code::Unavailable,
+                "timed out waiting for a quorum to confirm this leader",
+            )
+        };
         self.raft.applied(asked.map_err(late)??).await.map(drop)
     }
 
@@ -126,7 +130,7 @@ impl Caller<'_> {
             self.silences(&view, &known).await,
         ] {
             if let Err(error) = acted {
-                tracing::debug!(%error, "a part of the roll call was not acted on; it will be");
+                tracing::debug!(%error, "cannot act on all peer heartbeat results; will retry");
             }
         }
     }
@@ -150,7 +154,7 @@ impl Caller<'_> {
                 let answer = match answer {
                     Ok(Ok(status)) => Ok(Answer::of(&status.into_inner(), at_ms)),
                     Ok(Err(status)) => Err(ApiError::from(status).message().to_owned()),
-                    Err(_) => Err(format!("no answer in {DEADLINE:?}")),
+                    Err(_) => Err(format!("no response within {DEADLINE:?}")),
                 };
                 (node, answer)
             },
@@ -279,7 +283,7 @@ impl Caller<'_> {
                 Ok(())
             }
             Err(held_back) => {
-                tracing::debug!(?held_back, "the level stays {active}");
+                tracing::debug!(?held_back, "the feature level remains {active}");
                 Ok(())
             }
         }
@@ -393,7 +397,7 @@ impl Caller<'_> {
                 target_node = target.get(),
                 own_median_micros = voters[&this].syncs.median_micros,
                 target_median_micros = voters[&target].syncs.median_micros,
-                "this node's disk is slow: leadership goes to another"
+                "transferring leadership because this node's disk is slow"
             );
             self.raft.hand_over_to(target).await?;
         }

@@ -42,7 +42,7 @@ impl Shelf {
     /// When it cannot be opened; what is not in a bucket is told by the first read.
     pub fn read(&self, name: &str) -> Result<Box<dyn Read + Send>, ApiError> {
         if !plan::is_ours(name) {
-            let text = format!("{name:?} is no name of a scheduled snapshot");
+            let text = format!("{name:?} is not a valid name for a scheduled snapshot");
             return Err(ApiError::new(Code::InvalidArgument, text));
         }
         match &self.target {

@@ -57,7 +57,7 @@ pub(super) fn io_error<'a>(
 }
 
 fn bucket_error(error: BucketError) -> ApiError {
-    ApiError::new(error.code(), format!("{}; look at [snapshots]", chain(&error)))
+    ApiError::new(error.code(), format!("{}; check the [snapshots] section", chain(&error)))
 }
 
 fn file_error(error: SnapshotFileError) -> ApiError {
@@ -76,7 +76,7 @@ impl Target {
     pub(super) fn require_fitting(&self, bytes_max: u64) -> Result<(), ApiError> {
         let Self::Bucket(bucket) = self else { return Ok(()) };
         bucket.require_fitting("a snapshot", bytes_max).map_err(|error| {
-            let text = format!("{error}; say include_bundles = false, or save to a directory");
+            let text = format!("{error}; set include_bundles = false, or save to a directory");
             ApiError::new(error.code(), text)
         })
     }
@@ -130,7 +130,7 @@ impl Target {
                 match fs::metadata(&path) {
                     Ok(found) => Ok(Some(found.len())),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-                    Err(error) => Err(io_error("look at", &path)(error)),
+                    Err(error) => Err(io_error("inspect", &path)(error)),
                 }
             }
             Self::Bucket(bucket) => bucket.size(name).map_err(bucket_error),
@@ -160,7 +160,7 @@ struct Begun {
 }
 
 fn cut_short() -> ApiError {
-    ApiError::new(Code::Unavailable, "the snapshot came without its end: the leader led no longer")
+    ApiError::new(Code::Unavailable, "the snapshot is truncated because the leader lost leadership")
 }
 
 fn strange(what: &str) -> ApiError {
@@ -180,7 +180,7 @@ fn read_meta(parts: &mut mpsc::Receiver<Part>) -> Result<(Meta, Vec<u8>), ApiErr
     while (text.len() as u64) < bytes {
         match parts.blocking_recv() {
             Some(Part::Data(data)) => text.extend_from_slice(&data),
-            Some(_) => return Err(strange("goes on before its meta.json ends")),
+            Some(_) => return Err(strange("has another entry before the end of its meta.json")),
             None => return Err(cut_short()),
         }
     }
@@ -198,7 +198,7 @@ fn write<W: Write>(out: W, mut begun: Begun) -> Result<(W, Written), ApiError> {
             Part::Entry(entry) => writer.entry(&entry.name, entry.bytes).map_err(file_error)?,
             Part::Data(data) => writer.data(&data).map_err(file_error)?,
             Part::Seal(seal) => return writer.finish(&seal.into()).map_err(file_error),
-            Part::LeaderAddress(_) => return Err(strange("is not the leader's own")),
+            Part::LeaderAddress(_) => return Err(strange("was not taken by this leader")),
         }
     }
     Err(cut_short())
@@ -265,7 +265,7 @@ fn save_to_bucket(
     if bucket.size(name).map_err(bucket_error)?.is_some() {
         return Err(ApiError::new(
             Code::AlreadyExists,
-            format!("{name} is in {bucket} already, and this leader did not put it there"),
+            format!("{name} already exists in {bucket} and was not written by this leader"),
         ));
     }
     // Nothing has the name before the last byte is there.
@@ -277,7 +277,7 @@ fn save_to_bucket(
     if found.is_err()
         && let Err(error) = bucket.delete(name)
     {
-        tracing::warn!(%error, "a snapshot that is no good could not be removed");
+        tracing::warn!(%error, "cannot remove an invalid snapshot");
     }
     found.map(|()| (proof.bytes, there.finalize()))
 }

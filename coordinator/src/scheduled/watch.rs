@@ -49,7 +49,7 @@ impl Watch {
                 event = "scheduled_snapshot_lost",
                 name = good.name,
                 target = good.target,
-                "the last good snapshot is not there any more, or cut short: another one is saved"
+                "the last successful snapshot is missing or truncated; saving a new one"
             );
         }
         is_lost

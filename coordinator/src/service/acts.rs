@@ -36,7 +36,7 @@ impl Shared {
             ("", delay_ms) if delay_ms > 0 => DelayedAct::ShortenDelay { delay_ms },
             _ => {
                 return Err(convert::invalid(
-                    "delete_cluster, shorten_delay_ms: give one of the two",
+                    "specify exactly one of delete_cluster and shorten_delay_ms",
                 ));
             }
         };
@@ -190,7 +190,7 @@ impl Acts for ActsService {
             // An agent holds what it is about to overwrite, and nothing for long.
             let own = caller.restricted_to();
             if own.is_none() {
-                caller.operator("hold a point", Role::Operator)?;
+                caller.operator("hold a backup", Role::Operator)?;
             }
             self.0.hold_point(request.into_inner(), own).await
         };
@@ -202,7 +202,7 @@ impl Acts for ActsService {
         request: Request<v1::ListHoldsRequest>,
     ) -> Result<Response<v1::ListHoldsResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("see what is held", Role::Viewer)?;
+            self.0.caller(&request)?.operator("list holds", Role::Viewer)?;
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let now = self.0.raft.log_time_now().await;
@@ -222,7 +222,7 @@ impl Acts for ActsService {
         request: Request<v1::ListErasuresRequest>,
     ) -> Result<Response<v1::ListErasuresResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("see which keys were erased", Role::Viewer)?;
+            self.0.caller(&request)?.operator("list erased keys", Role::Viewer)?;
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let state = &view.state;
@@ -237,7 +237,7 @@ impl Acts for ActsService {
         request: Request<v1::RequestActRequest>,
     ) -> Result<Response<v1::RequestActResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("ask for this", Role::Admin)?;
+            self.0.caller(&request)?.operator("request this change", Role::Admin)?;
             self.0.request_act(request.into_inner()).await
         };
         self.0.answer("RequestAct", work).await
@@ -248,7 +248,7 @@ impl Acts for ActsService {
         request: Request<v1::DecideActRequest>,
     ) -> Result<Response<v1::DecideActResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("approve or cancel an act", Role::Admin)?;
+            self.0.caller(&request)?.operator("approve or cancel a pending change", Role::Admin)?;
             self.0.decide_act(request.into_inner()).await
         };
         self.0.answer("DecideAct", work).await
@@ -259,7 +259,7 @@ impl Acts for ActsService {
         request: Request<v1::SetActDelayRequest>,
     ) -> Result<Response<v1::SetActDelayResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("say how long acts wait", Role::Admin)?;
+            self.0.caller(&request)?.operator("set the delay for pending changes", Role::Admin)?;
             self.0.set_act_delay(request.into_inner()).await
         };
         self.0.answer("SetActDelay", work).await
@@ -270,7 +270,7 @@ impl Acts for ActsService {
         request: Request<v1::ListWaitingActsRequest>,
     ) -> Result<Response<v1::ListWaitingActsResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("see which acts wait", Role::Viewer)?;
+            self.0.caller(&request)?.operator("list pending changes", Role::Viewer)?;
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let state = &view.state;

@@ -57,14 +57,15 @@ impl Admission {
         let under_way = counts.clusters.get(&cluster).copied().unwrap_or_default();
         if counts.streams >= self.limits.uploads_max {
             return Err(exhausted(format!(
-                "{} uploads are under way on this coordinator; ask another, or again later",
+                "{} uploads are in progress on this coordinator; use another coordinator, or try \
+                 again later",
                 counts.streams
             )));
         }
         if under_way.streams >= self.limits.uploads_per_cluster_max {
             return Err(exhausted(format!(
-                "cluster {} has {} uploads under way on this coordinator, as many as \
-                 limits.uploads_per_cluster_max allows; end one, or ask again later",
+                "cluster {} has {} uploads in progress on this coordinator, the maximum set by \
+                 limits.uploads_per_cluster_max; try again when one has finished",
                 name_of(state, cluster),
                 under_way.streams
             )));
@@ -104,14 +105,14 @@ impl Admission {
         // What is stored stays; what is under way may yet fail.
         let (code, under_way) = match under_way {
             0 => (Code::LimitReached, String::new()),
-            bytes => (
-                Code::ResourceExhausted,
-                format!(" and uploads {} at the moment", ByteCount::new(bytes)),
-            ),
+            bytes => {
+                (Code::ResourceExhausted, format!(" and is uploading {}", ByteCount::new(bytes)))
+            }
         };
         let message = format!(
-            "cluster {} may store {} (limits.cluster_bytes_max), stores {}{under_way}, and would \
-             add {}: raise the limit on all coordinators, or have the cluster keep less",
+            "cluster {} would exceed its quota of {} (limits.cluster_bytes_max): it stores \
+             {}{under_way}, and this upload adds {}; raise the limit on all coordinators, or keep \
+             fewer backups",
             name_of(state, cluster),
             ByteCount::new(limit),
             ByteCount::new(stored),
@@ -193,12 +194,12 @@ mod tests {
         let first = admit(&admission, HARBOUR, 1).unwrap();
         let _second = admit(&admission, HARBOUR, 1).unwrap();
         let refused = admit(&admission, HARBOUR, 1).err().unwrap();
-        assert!(refused.contains("has 2 uploads under way"), "{refused}");
+        assert!(refused.contains("has 2 uploads in progress"), "{refused}");
         assert!(refused.contains("limits.uploads_per_cluster_max"), "{refused}");
 
         let _other = admit(&admission, VILLAGE, 1).unwrap();
         let refused = admit(&admission, VILLAGE, 1).err().unwrap();
-        assert!(refused.contains("3 uploads are under way on this coordinator"), "{refused}");
+        assert!(refused.contains("3 uploads are in progress on this coordinator"), "{refused}");
         // One that ends makes room for another, of whomever.
         drop(first);
         admit(&admission, VILLAGE, 1).unwrap();
@@ -214,9 +215,9 @@ mod tests {
         assert_eq!(
             refused,
             format!(
-                "cluster {} may store 10.0 MiB (limits.cluster_bytes_max), stores 0 B and uploads \
-                 9.0 MiB at the moment, and would add 2.0 MiB: raise the limit on all \
-                 coordinators, or have the cluster keep less",
+                "cluster {} would exceed its quota of 10.0 MiB (limits.cluster_bytes_max): it stores 0 B \
+                 and is uploading 9.0 MiB, and this upload adds 2.0 MiB; raise the limit on all \
+                 coordinators, or keep fewer backups",
                 HARBOUR.short()
             )
         );

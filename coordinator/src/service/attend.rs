@@ -25,13 +25,13 @@ fn named(process: &AgentProcess, address: &str) -> String {
     let started = i64::try_from(process.started_ms).ok();
     let started = started.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     let started = started.map_or_else(|| "at an unknown time".to_owned(), |at| format!("{at:.0}"));
-    format!("the one on {} ({address}), started {started}", process.host)
+    format!("the agent on {} ({address}, started {started})", process.host)
 }
 
 fn checked(process: Option<AgentProcess>) -> Result<AgentProcess, ApiError> {
-    let process = process.ok_or_else(|| convert::invalid("process: not given"))?;
+    let process = process.ok_or_else(|| convert::invalid("process: missing"))?;
     if process.directory_id.len() != 16 || process.place_id.len() != 16 {
-        return Err(convert::invalid("process: expected ids of 16 bytes"));
+        return Err(convert::invalid("process: expected IDs of 16 bytes"));
     }
     let host = process.host.chars().filter(|c| !c.is_control()).take(HOST_CHARS_MAX).collect();
     Ok(AgentProcess { host, ..process })
@@ -84,8 +84,8 @@ impl Shared {
         let finding = Topic::new(&CLUSTER_UNKNOWN, Scope::Fleet, cluster);
         if finding.standing(&state).is_none() {
             let message = format!(
-                "{} is of a cluster that this fleet does not know, and backs nothing up: it enrolled after \
-                 the snapshot that the fleet was restored from",
+                "{} cannot back up because its cluster is not registered: it enrolled after the \
+                 snapshot from which the fleet was restored",
                 named(process, address)
             );
             self.tell(finding.raise(message).into()).await;
@@ -132,8 +132,8 @@ impl Shared {
         };
         let other = rival.process.as_ref().map(|other| named(other, &rival.address));
         let held = format!(
-            "two agents run from copies of one directory: {} is the cluster's agent, and {} is held back \
-             as long as the other is heard from",
+            "two agents are running from copies of the same directory: {} is active, and {} is on \
+             standby while the active one sends heartbeats",
             other.unwrap_or_default(),
             named(&process, &address)
         );
@@ -156,7 +156,7 @@ impl Shared {
         if has_changed && state.level() >= PROTECTION_LEVEL {
             let command = Command::RecordAgent(RecordAgent { cluster, agent });
             if let Err(error) = self.accepted(core_request(None, command)).await {
-                tracing::warn!(%error, "could not record the agent's version");
+                tracing::warn!(%error, "cannot record the agent's version");
             }
         }
     }
@@ -178,7 +178,7 @@ impl Shared {
     /// The next word of either agent tells it again.
     async fn tell(&self, finding: Command) {
         if let Err(error) = self.accepted(core_request(None, finding)).await {
-            tracing::warn!(%error, "a finding of an agent could not be told");
+            tracing::warn!(%error, "cannot record a finding about an agent");
         }
     }
 }

@@ -96,7 +96,9 @@ impl Filter {
                 // By its id also of a cluster that is gone.
                 let cluster = named.or_else(|| wanted.parse().ok());
                 Some(cluster.ok_or_else(|| {
-                    let what = format!("there is no cluster {wanted:?}, and it is no cluster id");
+                    let what = format!(
+                        "there is no cluster named {wanted:?}, and it is not a valid cluster ID"
+                    );
                     ApiError::new(Code::ClusterNotFound, what)
                 })?)
             }
@@ -151,8 +153,8 @@ impl Shared {
         ApiError::new(
             Code::Damaged,
             format!(
-                "node {}: {problem}. It is fetched from another coordinator; ask that one, or again \
-                 in a moment, and look at `strongroom finding list`",
+                "node {}: {problem}. The segment is being fetched from another coordinator; use \
+                 that coordinator or try again shortly, and check `strongroom finding list`",
                 self.config.node_id
             ),
         )
@@ -241,7 +243,7 @@ impl Shared {
             node if known.contains_key(&NodeId::new(node)) => vec![NodeId::new(node)],
             node => {
                 return Err(convert::invalid(format!(
-                    "there is no coordinator {node}; `strongroom status` lists them"
+                    "there is no coordinator {node}; run `strongroom status` to list the coordinators"
                 )));
             }
         };
@@ -294,7 +296,9 @@ impl Shared {
         let log = state.audit();
         let send = async |part| {
             let sent = out.send(Ok(v1::ExportAuditPart { part: Some(part) })).await;
-            sent.map_err(|_| ApiError::new(Code::Unavailable, "nobody reads the export any more"))
+            sent.map_err(|_| {
+                ApiError::new(Code::Unavailable, "the client stopped reading the export")
+            })
         };
         send(Part::Opening(v1::ExportAuditOpening {
             fleet_id: convert::bytes_of(self.config.fleet.id.as_bytes()),

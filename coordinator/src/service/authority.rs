@@ -32,7 +32,8 @@ impl Shared {
             ended: row.ended,
             since_ms,
         });
-        let is_operator = caller.operator("see who has moved on", Role::Viewer).is_ok();
+        let is_operator =
+            caller.operator("view the progress of the CA rotation", Role::Viewer).is_ok();
         let left = if is_operator { self.left() } else { Vec::new() };
         let left = left.into_iter().map(|party| (enrolled::place(&party), party));
         let page = Wanted::or_all(request)?.cut(left, |party| party);
@@ -86,9 +87,9 @@ impl Shared {
         let authority = self.certifies()?;
         let view = self.view(false).await?;
         let state = &view.state;
-        let recorded = state.authority().ok_or_else(|| {
-            ApiError::new(Code::Conflict, "this fleet has its certificates from elsewhere")
-        })?;
+        let recorded = state
+            .authority()
+            .ok_or_else(|| ApiError::new(Code::Conflict, "this fleet uses an external CA"))?;
         let next = succession::read(v1::CoordinatorsAuthority {
             authority_pem: message.authority_pem,
             authority_key_pem: message.authority_key_pem,
@@ -97,7 +98,7 @@ impl Shared {
         let is_repeat = state.authority_overlaps() && number == state.authority_number();
         if !is_repeat && number != state.authority_number() + 1 {
             return Err(convert::invalid(format!(
-                "authority_pem: it is authority {number}, the next one is {}",
+                "authority_pem: got CA number {number}, expected {}",
                 state.authority_number() + 1
             )));
         }
@@ -124,7 +125,7 @@ impl Shared {
         if !view.voters.have_majority(&taken) {
             return Err(ApiError::new(
                 Code::Unavailable,
-                "the new authority did not reach a majority of the coordinators; try again",
+                "cannot distribute the new CA to a quorum of coordinators; try again",
             ));
         }
         let command = KeysCommand::SucceedAuthority(Box::new(SucceedAuthority {
@@ -159,7 +160,7 @@ impl Shared {
         let found = [Some(own), authority.next()].into_iter().flatten();
         let found = found.into_iter().find(|own| own.number() == number);
         found.map(|own| succession::message(&own)).ok_or_else(|| {
-            ApiError::new(Code::Unavailable, format!("authority {number} is not here"))
+            ApiError::new(Code::Unavailable, format!("this coordinator does not have CA {number}"))
         })
     }
 }

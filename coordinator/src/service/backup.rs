@@ -60,7 +60,7 @@ async fn known_lease(
 pub(crate) fn lease_gone(lease: LeaseId) -> ApiError {
     ApiError::new(
         Code::LeaseGone,
-        format!("upload lease {} is over or never was: begin a new upload", lease.short()),
+        format!("upload lease {} has expired or does not exist; start a new upload", lease.short()),
     )
 }
 
@@ -230,7 +230,7 @@ impl BackupService {
     ) -> Result<v1::UploadBundleResponse, ApiError> {
         let first = stream.message().await?.and_then(|message| message.part);
         let Some(v1::upload_bundle_request::Part::Begin(begin)) = first else {
-            return Err(convert::invalid("an upload begins with the message `begin`"));
+            return Err(convert::invalid("an upload must start with a `begin` message"));
         };
         let mut upload = Upload {
             lease: convert::lease_id(&begin.lease_id, "lease_id")?,
@@ -251,7 +251,9 @@ impl BackupService {
                 Ok(Some(message)) => match message.part {
                     Some(v1::upload_bundle_request::Part::Data(data)) => convert::piece(data),
                     Some(v1::upload_bundle_request::Part::Begin(_)) | None => {
-                        Err(convert::invalid("an upload has one `begin`, then only `data`"))
+                        Err(convert::invalid(
+                            "an upload must have one `begin` message, followed only by `data` messages",
+                        ))
                     }
                 },
                 Ok(None) => return None,
@@ -283,13 +285,13 @@ impl BackupService {
             return Err(ApiError::new(
                 Code::TooLarge,
                 format!(
-                    "a commit carries at most {CARRIED_BYTES_MAX} bytes of bundles, this one {bytes}: \
-                     upload them first"
+                    "the commit includes {bytes} bytes of bundles, but the limit is \
+                     {CARRIED_BYTES_MAX}; upload them first"
                 ),
             ));
         }
         if changed.carried.len() != changed.added.len() {
-            return Err(convert::invalid("carried: not one file for each bundle of `added`"));
+            return Err(convert::invalid("carried: expected one file for each bundle in `added`"));
         }
         let mut added = Vec::with_capacity(changed.added.len());
         for (id, file) in changed.added.iter().zip(&changed.carried) {
@@ -298,7 +300,11 @@ impl BackupService {
             if found != id {
                 return Err(ApiError::new(
                     Code::DigestMismatch,
-                    format!("the bytes sent as bundle {} have the digest {}", id, found.short()),
+                    format!(
+                        "checksum mismatch: the data sent as bundle {} has the digest {}",
+                        id,
+                        found.short()
+                    ),
                 ));
             }
             let signed = SignedHeader::of_file(file).map_err(|error| {
@@ -330,7 +336,7 @@ impl BackupService {
     ) -> Result<Content, ApiError> {
         use v1::commit_point_request::Content as Wire;
         match content {
-            None => Err(convert::invalid("content: neither changed nor unchanged is given")),
+            None => Err(convert::invalid("content: specify either changed or unchanged")),
             Some(Wire::Unchanged(unchanged)) => Ok(Content::Unchanged {
                 signature: unchanged
                     .signature
@@ -345,7 +351,7 @@ impl BackupService {
                 Self::changed(changed, added)
             }
             Some(Wire::Changed(changed)) => {
-                let lease = lease.ok_or_else(|| convert::invalid("lease_id: not given"))?;
+                let lease = lease.ok_or_else(|| convert::invalid("lease_id: missing"))?;
                 let row = match known_lease(&self.0, cluster, lease).await {
                     Ok(row) => row,
                     // A repeat of a commit that went through finds its lease ended; apply knows.
@@ -356,7 +362,7 @@ impl BackupService {
                     return Err(ApiError::new(
                         Code::TooLarge,
                         format!(
-                            "a commit adds at most {} bundles, this one {}",
+                            "a commit can add at most {} bundles, but this one adds {}",
                             coordinator_core::limits::ADDED_MAX,
                             changed.added.len()
                         ),
@@ -472,7 +478,8 @@ impl BackupService {
             Some(lost) if lost > 0 && error.code() == Code::BundleNotDurable => ApiError::new(
                 Code::StaleHead,
                 format!(
-                    "the newest point has lost {}, and nothing can be built on it: the next backup has to be a full one",
+                    "the newest backup has lost {} and cannot be the base of an incremental \
+                     backup; the next backup must be a full one",
                     count(lost, "bundle")
                 ),
             ),
@@ -511,7 +518,8 @@ impl BackupService {
             return Err(ApiError::new(
                 Code::TooLarge,
                 format!(
-                    "one report holds at most {FINDINGS_PER_REPORT_MAX} findings, this one {findings}"
+                    "a report can contain at most {FINDINGS_PER_REPORT_MAX} findings, but this \
+                     one has {findings}"
                 ),
             ));
         }

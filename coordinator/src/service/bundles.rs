@@ -16,7 +16,7 @@ impl Shared {
             v1::BundleHome::Disks => BundleHome::Disks,
             v1::BundleHome::Bucket => BundleHome::Bucket,
             v1::BundleHome::Unspecified => {
-                return Err(convert::invalid("home: neither disks nor bucket is given"));
+                return Err(convert::invalid("home: specify either disks or bucket"));
             }
         };
         self.view(false).await?;
@@ -24,8 +24,8 @@ impl Shared {
         // admin says so.
         if to == BundleHome::Bucket {
             if self.config.is_trial {
-                let why = "this fleet is a trial, and its bucket is that of the fleet that runs; once that one \
-                           is gone for good, take [trial] out of every config";
+                let why = "this is a trial fleet, and its bucket belongs to the live fleet; once the live \
+                    fleet is permanently gone, remove [trial] from every config";
                 return Err(ApiError::new(Code::Conflict, why));
             }
             self.require_bucket_everywhere().await?;
@@ -48,8 +48,8 @@ impl Shared {
         let refused = |text: String| ApiError::new(Code::InvalidConfig, text);
         let ours = self.keeper.bucket_url().ok_or_else(|| {
             refused(format!(
-                "node {} has no [bucket] in its config: give every coordinator the same one, start \
-                 them again one by one, then say this again",
+                "node {} has no [bucket] section in its config; add the same section on every \
+                 coordinator, restart them one at a time, then run this command again",
                 self.config.node_id
             ))
         })?;
@@ -62,7 +62,8 @@ impl Shared {
                     url => format!("the bucket {url}"),
                 };
                 return Err(refused(format!(
-                    "node {node} has {theirs}, node {} has {ours}: give every coordinator the same",
+                    "node {node} has {theirs}, but node {} has {ours}; configure the same bucket \
+                     on every coordinator",
                     self.config.node_id
                 )));
             }

@@ -20,8 +20,8 @@ fn no_point(cluster: &str, what: &str) -> ApiError {
     ApiError::new(
         Code::PointNotFound,
         format!(
-            "cluster {cluster:?} has no recovery point {what}; `strongroom backup list` shows \
-             those there are"
+            "cluster {cluster:?} has no backup {what}; run `strongroom backup list` to list its \
+             backups"
         ),
     )
 }
@@ -44,7 +44,7 @@ fn page_token(token: &str) -> Result<Option<(u32, LogIndex)>, ApiError> {
         Some((generation.parse().ok()?, index.parse().map(LogIndex::new).ok()?))
     });
     place.map(Some).ok_or_else(|| {
-        convert::invalid("page_token: give the next_page_token of the page before, unchanged")
+        convert::invalid("page_token: pass the next_page_token of the previous page, unchanged")
     })
 }
 
@@ -67,7 +67,7 @@ fn find<'a>(
             state.point(&cluster.id, Sequence::new(*sequence)).ok_or_else(|| {
                 let was_there = (1..cluster.head.sequence.get()).contains(sequence);
                 let why = match was_there && state.policies().is_some() {
-                    true => " (the policy may have let it go: `strongroom audit list` says when)",
+                    true => " (it may have been pruned; check `strongroom audit list`)",
                     false => "",
                 };
                 no_point(&cluster.name, &format!("with number {sequence}{why}"))
@@ -151,7 +151,7 @@ impl CatalogService {
         let cluster = chosen::cluster(&view.state, &message.cluster_name)?;
         caller.reader_of(cluster.id)?;
         let which = message.which.ok_or_else(|| {
-            convert::invalid("which point: give a number, a time, or ask for the newest")
+            convert::invalid("specify a backup by number, by time, or as the newest")
         })?;
         let row = find(&view, cluster, &which)?;
         Ok(v1::GetPointResponse {
@@ -201,7 +201,10 @@ impl CatalogService {
         let row = view.state.read(&lease).ok_or_else(|| {
             ApiError::new(
                 Code::LeaseGone,
-                format!("read lease {} is over or never was: take a new one", lease.short()),
+                format!(
+                    "read lease {} has expired or does not exist; request a new lease",
+                    lease.short()
+                ),
             )
         })?;
         caller.reader_of(row.cluster)?;
@@ -298,7 +301,7 @@ impl Catalog for CatalogService {
             let Some(row) = view.state.bundle(&id) else {
                 return Err(ApiError::new(
                     Code::BundleNotFound,
-                    format!("no recovery point needs bundle {}", id.short()),
+                    format!("no backup refers to bundle {}", id.short()),
                 ));
             };
             caller.reader_of(row.facts.cluster)?;

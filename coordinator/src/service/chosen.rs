@@ -11,14 +11,14 @@ pub(super) fn cluster<'a>(state: &'a State, text: &str) -> Result<&'a Cluster, A
     let by_id = text.parse::<ClusterId>().ok().and_then(|id| state.cluster(&id));
     match (state.cluster_named(text), by_id) {
         (Some(named), Some(other)) if named.id != other.id => Err(convert::invalid(format!(
-            "{text} is the name of one cluster and the id of another: say {} or {}",
+            "{text} is the name of one cluster and the ID of another; use {} or {}",
             named.id, other.name
         ))),
         (Some(row), _) | (None, Some(row)) => Ok(row),
         (None, None) => Err(ApiError::new(
             Code::ClusterNotFound,
             format!(
-                "there is no cluster {text:?}; `strongroom cluster list` shows those there are"
+                "there is no cluster {text:?}; run `strongroom cluster list` to list the clusters"
             ),
         )),
     }
@@ -52,7 +52,9 @@ impl Choice {
             return Err(convert::invalid("selector: a term has no key"));
         }
         if selector.len() > TERMS_MAX {
-            return Err(convert::invalid(format!("selector: at most {TERMS_MAX} terms")));
+            return Err(convert::invalid(format!(
+                "selector: at most {TERMS_MAX} terms are allowed"
+            )));
         }
         let mut selector = selector.to_vec();
         selector.iter_mut().for_each(|term| term.values.sort_unstable());
@@ -88,13 +90,13 @@ impl Shared {
             return Ok(NodeId::new(id));
         }
         if id != 0 {
-            return Err(convert::invalid("node_id, node_name: give one of the two"));
+            return Err(convert::invalid("specify exactly one of node_id and node_name"));
         }
         let known = members::known(&self.view(false).await?);
         let found = known.into_iter().find(|(_, member)| member.name == name);
         found.map(|(id, _)| id).ok_or_else(|| {
             convert::invalid(format!(
-                "there is no coordinator {name:?}; `strongroom status` lists them"
+                "there is no coordinator {name:?}; run `strongroom status` to list the coordinators"
             ))
         })
     }

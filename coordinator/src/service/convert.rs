@@ -38,7 +38,7 @@ pub(super) fn write_id(id: &v1::WriteId) -> Result<(SessionId, u64), ApiError> {
     let session = SessionId::from_slice(&id.session_id)
         .map_err(|_| invalid("write_id.session_id: expected 16 bytes"))?;
     if id.sequence == 0 {
-        return Err(invalid("write_id.sequence: begins at 1"));
+        return Err(invalid("write_id.sequence: must be at least 1"));
     }
     Ok((session, id.sequence))
 }
@@ -84,7 +84,7 @@ pub(super) fn proof_row(message: v1::SourceProof) -> Result<Proof, ApiError> {
         v1::ProofState::Proved => ProofState::Proved,
         v1::ProofState::Unproved => ProofState::Unproved { reason: message.reason },
         v1::ProofState::Failed => ProofState::Failed { reason: message.reason },
-        v1::ProofState::Unspecified => return Err(invalid("proofs.state: not given")),
+        v1::ProofState::Unspecified => return Err(invalid("proofs.state: missing")),
     };
     Ok(Proof { source: message.source, state })
 }
@@ -161,7 +161,7 @@ pub(super) fn severity_row(value: v1::Severity) -> Result<Severity, ApiError> {
         v1::Severity::Info => Ok(Severity::Info),
         v1::Severity::Warning => Ok(Severity::Warning),
         v1::Severity::Critical => Ok(Severity::Critical),
-        v1::Severity::Unspecified => Err(invalid("severity: not given")),
+        v1::Severity::Unspecified => Err(invalid("severity: missing")),
     }
 }
 
@@ -222,7 +222,7 @@ pub(super) fn scope(cluster: &[u8], node: u64) -> Result<Scope, ApiError> {
         (true, 0) => Ok(Scope::Fleet),
         (true, node) => Ok(Scope::Node(NodeId::new(node))),
         (false, 0) => Ok(Scope::Cluster(cluster_id(cluster, "cluster_id")?)),
-        (false, _) => Err(invalid("a finding is of a cluster or of a node, not of both")),
+        (false, _) => Err(invalid("a finding can refer to a cluster or a node, but not both")),
     }
 }
 
@@ -232,7 +232,7 @@ pub(super) fn purpose(value: v1::ReadPurpose) -> Result<ReadPurpose, ApiError> {
         v1::ReadPurpose::Export => Ok(ReadPurpose::Export),
         v1::ReadPurpose::Drill => Ok(ReadPurpose::Drill),
         v1::ReadPurpose::Snapshot => Ok(ReadPurpose::Snapshot),
-        v1::ReadPurpose::Unspecified => Err(invalid("purpose: not given")),
+        v1::ReadPurpose::Unspecified => Err(invalid("purpose: missing")),
     }
 }
 
@@ -244,6 +244,9 @@ pub(super) fn piece(data: Bytes) -> Result<Bytes, ApiError> {
     }
     Err(ApiError::new(
         Code::TooLarge,
-        format!("a piece of {} bytes: send at most {PIECE_BYTES_MAX} in one message", data.len()),
+        format!(
+            "a chunk of {} bytes exceeds the limit of {PIECE_BYTES_MAX} per message",
+            data.len()
+        ),
     ))
 }

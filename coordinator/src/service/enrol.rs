@@ -72,7 +72,8 @@ impl JoinService {
             return Err(ApiError::new(
                 Code::WrongFleet,
                 format!(
-                    "the token is of fleet {}, this is fleet {}: make a token for this fleet",
+                    "the token belongs to fleet {}, but this is fleet {}; create a token for this \
+                     fleet",
                     asked.short(),
                     fleet.short()
                 ),
@@ -136,8 +137,8 @@ impl JoinService {
         let is_operator = matches!(grant, EnrolGrant::Operator { .. });
         if is_operator != (signing_key == SigningPublicKey::ZERO) {
             return Err(convert::invalid(
-                "signing_key: agents send theirs, and operators have none: use the verb that was \
-                 printed with the token",
+                "signing_key: required for agents and not allowed for users; run the command that \
+                 was printed with the token",
             ));
         }
         // Tokens are mixed up: whoever says a name means that cluster and no other.
@@ -145,8 +146,7 @@ impl JoinService {
             && !message.name.is_empty()
             && message.name != *name
         {
-            let what =
-                format!("the token is for the cluster {name}, and not for {:?}", message.name);
+            let what = format!("the token is for cluster {name}, not {:?}", message.name);
             return Err(ApiError::new(Code::WrongCluster, what));
         }
         let candidate = ClusterId::random(&*shared.env.random);
@@ -199,7 +199,7 @@ impl JoinService {
         let random = &*shared.env.random;
         let certified =
             authority.intermediate().certify_request(&identity, request, &term, begins, random)?;
-        tracing::info!(event = "enrolled", party = %identity.party, generation, "a party enrolled");
+        tracing::info!(event = "enrolled", party = %identity.party, generation, "client enrolled");
         let (cluster_id, role) = match &identity.party {
             Party::Agent(cluster) => (convert::bytes_of(cluster.as_bytes()), String::new()),
             Party::Operator { role, .. } => (Default::default(), role.as_str().to_owned()),

@@ -40,7 +40,7 @@ fn grant_of(message: &v1::CreateEnrolTokenRequest, id: ClusterId) -> Result<Enro
             role: role_of(&message.role)?,
             again: message.again,
         }),
-        _ => Err(convert::invalid("cluster, operator: give one of the two")),
+        _ => Err(convert::invalid("specify exactly one of cluster and operator")),
     }
 }
 
@@ -50,7 +50,7 @@ impl Shared {
         self.authority.as_deref().ok_or_else(|| {
             ApiError::new(
                 Code::Unavailable,
-                "this coordinator holds no certificate authority: ask another one",
+                "this coordinator does not have the CA key; use another coordinator",
             )
         })
     }
@@ -65,7 +65,7 @@ impl Shared {
         if self.authority.as_ref().is_some_and(|authority| authority.is_owed(&state)) {
             return Err(ApiError::new(
                 Code::Unavailable,
-                "the fleet was founded this moment and has not recorded its authority: ask again",
+                "the fleet was just initialized and has not recorded its CA yet; try again",
             ));
         }
         if let Ok(known) = chosen::cluster(&state, &message.cluster) {
@@ -95,7 +95,7 @@ impl Shared {
                 PartyId::Agent(chosen::cluster(&self.view(false).await?.state, name)?.id)
             }
             ("", name) if !name.is_empty() => PartyId::Operator(name.to_owned()),
-            _ => return Err(convert::invalid("cluster, operator: give one of the two")),
+            _ => return Err(convert::invalid("specify exactly one of cluster and operator")),
         };
         let command = Command::RevokeParty(RevokeParty { party });
         match self.write(message.write_id.as_ref(), command).await? {
@@ -149,10 +149,13 @@ fn waiting(state: &State, named: &str) -> Result<ClusterId, ApiError> {
         [] => Err(ApiError::new(
             Code::ClusterNotFound,
             format!(
-                "no agent waits as {named:?}; `strongroom cluster pending` lists those that do"
+                "no agent {named:?} is waiting for approval; run `strongroom cluster pending` to \
+                 list the waiting agents"
             ),
         )),
-        _ => Err(convert::invalid(format!("several agents wait as {named:?}: give the id of one"))),
+        _ => Err(convert::invalid(format!(
+            "several agents named {named:?} are waiting for approval; specify one by its ID"
+        ))),
     }
 }
 
@@ -166,7 +169,7 @@ impl Enrolment for EnrolmentService {
             let caller = self.0.caller(&request)?;
             let message = request.into_inner();
             if message.recovery_signature.is_empty() {
-                caller.operator("let anybody enrol", Role::Admin)?;
+                caller.operator("create an enrollment token", Role::Admin)?;
             } else {
                 self.0.readmit(&caller, &message).await?;
             }
@@ -180,7 +183,7 @@ impl Enrolment for EnrolmentService {
         request: Request<v1::ListEnrolmentsRequest>,
     ) -> Result<Response<v1::ListEnrolmentsResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("see who is enrolled", Role::Viewer)?;
+            self.0.caller(&request)?.operator("list enrolled users and agents", Role::Viewer)?;
             self.0.enrolments(request.get_ref()).await
         };
         self.0.answer("ListEnrolments", work).await
@@ -197,7 +200,7 @@ impl Enrolment for EnrolmentService {
                 ("", _) => convert::cluster_id(&message.cluster_id, "cluster_id")?,
                 (named, true) => waiting(&self.0.view(false).await?.state, named)?,
                 (_, false) => {
-                    return Err(convert::invalid("cluster, cluster_id: give one of the two"));
+                    return Err(convert::invalid("specify exactly one of cluster and cluster_id"));
                 }
             };
             let command =
@@ -248,7 +251,7 @@ impl Enrolment for EnrolmentService {
         request: Request<v1::SucceedAuthorityRequest>,
     ) -> Result<Response<v1::SucceedAuthorityResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("change the certificate authority", Role::Admin)?;
+            self.0.caller(&request)?.operator("rotate the CA", Role::Admin)?;
             self.0.succeed_authority(request.into_inner()).await
         };
         self.0.answer("SucceedAuthority", work).await
@@ -259,7 +262,7 @@ impl Enrolment for EnrolmentService {
         request: Request<v1::EndAuthorityRequest>,
     ) -> Result<Response<v1::EndAuthorityResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("end a certificate authority", Role::Admin)?;
+            self.0.caller(&request)?.operator("retire a CA", Role::Admin)?;
             self.0.end_authority(request.into_inner()).await
         };
         self.0.answer("EndAuthority", work).await

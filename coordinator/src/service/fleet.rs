@@ -100,7 +100,7 @@ impl Fleet for FleetService {
         request: Request<v1::GetStatusRequest>,
     ) -> Result<Response<v1::GetStatusResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("see the fleet's status", Role::Viewer)?;
+            self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
             self.status(request.into_inner()).await
         };
         self.0.answer("GetStatus", work).await
@@ -142,7 +142,7 @@ impl Fleet for FleetService {
         request: Request<v1::ListClusterStatusesRequest>,
     ) -> Result<Response<v1::ListClusterStatusesResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("see the fleet's status", Role::Viewer)?;
+            self.0.caller(&request)?.operator("view the fleet's status", Role::Viewer)?;
             let message = request.get_ref();
             let view = self.0.view(message.stale).await?;
             let look = self.0.keeper.looked_into_bucket(STATUS_AGE).await;
@@ -194,7 +194,7 @@ impl Fleet for FleetService {
         request: Request<v1::PromoteNodeRequest>,
     ) -> Result<Response<v1::PromoteNodeResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("change who votes", Role::Admin)?;
+            self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
             self.0.promote_node(request.into_inner()).await
         };
         self.0.answer("PromoteNode", work).await
@@ -216,7 +216,7 @@ impl Fleet for FleetService {
         request: Request<v1::AbandonChangeRequest>,
     ) -> Result<Response<v1::AbandonChangeResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("change who votes", Role::Admin)?;
+            self.0.caller(&request)?.operator("change the voters", Role::Admin)?;
             self.0.abandon_change(request.into_inner()).await
         };
         self.0.answer("AbandonChange", work).await
@@ -227,7 +227,7 @@ impl Fleet for FleetService {
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("choose the leader", Role::Admin)?;
+            self.0.caller(&request)?.operator("transfer leadership", Role::Admin)?;
             let node = self.0.node(request.get_ref().node_id, &request.get_ref().node_name).await?;
             self.0.record_act("transfer-leader", Subject::node(node)).await?;
             self.0.raft.transfer(node).await?;
@@ -252,7 +252,7 @@ impl Fleet for FleetService {
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::CreateJoinTokenResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("let a coordinator join", Role::Admin)?;
+            self.0.caller(&request)?.operator("create a join token", Role::Admin)?;
             self.0.create_join_token(request.into_inner()).await
         };
         self.0.answer("CreateJoinToken", work).await
@@ -292,7 +292,7 @@ impl Fleet for FleetService {
                     convert::bytes_of(chosen::cluster(&view.state, named)?.id.as_bytes())
                 }
                 (_, false) => {
-                    return Err(convert::invalid("cluster, cluster_id: give one of the two"));
+                    return Err(convert::invalid("specify exactly one of cluster and cluster_id"));
                 }
             };
             let key = FindingKey {
@@ -312,7 +312,7 @@ impl Fleet for FleetService {
         request: Request<v1::SetBundleHomeRequest>,
     ) -> Result<Response<v1::SetBundleHomeResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("say where bundles are kept", Role::Admin)?;
+            self.0.caller(&request)?.operator("change the bundle storage location", Role::Admin)?;
             self.0.set_bundle_home(request.into_inner()).await
         };
         self.0.answer("SetBundleHome", work).await
@@ -323,7 +323,7 @@ impl Fleet for FleetService {
         request: Request<v1::GetBundleHomeRequest>,
     ) -> Result<Response<v1::GetBundleHomeResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("see where bundles are kept", Role::Viewer)?;
+            self.0.caller(&request)?.operator("view the bundle storage location", Role::Viewer)?;
             self.0.bundle_home(request.get_ref().stale).await
         };
         self.0.answer("GetBundleHome", work).await

@@ -56,7 +56,8 @@ impl JoinService {
 
     /// Leave to be heard, while it is held.
     pub(super) fn hear(&self) -> Result<SemaphorePermit<'_>, ApiError> {
-        let busy = |_| ApiError::new(Code::Busy, "others are joining: ask again");
+        let busy =
+            |_| ApiError::new(Code::Busy, "too many coordinators are joining at once; try again");
         self.heard.try_acquire().map_err(busy)
     }
 
@@ -73,7 +74,8 @@ impl JoinService {
             return Err(ApiError::new(
                 Code::WrongFleet,
                 format!(
-                    "the token is of fleet {}, this is fleet {}: make a token for this fleet",
+                    "the token belongs to fleet {}, but this is fleet {}; create a token for this \
+                     fleet",
                     asked.short(),
                     fleet.short()
                 ),
@@ -86,8 +88,8 @@ impl JoinService {
         let key = requested_key(&message.request)?;
         if !message.address.is_empty() && message.address != token.address {
             return Err(convert::invalid(format!(
-                "the token is for a coordinator at {}, not at {}: advertise that address, or make \
-                 another token",
+                "the token is for a coordinator at {}, not at {}; advertise the token's address, \
+                 or create another token",
                 token.address, message.address
             )));
         }
@@ -148,7 +150,7 @@ impl JoinService {
             node = node.get(),
             name = token.name,
             address = token.address,
-            "a coordinator joins with a token"
+            "a coordinator is joining with a token"
         );
         Ok(v1::JoinFleetResponse {
             node_id: node.get(),
@@ -175,13 +177,12 @@ pub(super) fn check_root(authority: &Authority, state: &State) -> Result<(), Api
     if authority.intermediate().number() < state.authority_number() {
         return Err(ApiError::new(
             Code::Unavailable,
-            "this coordinator takes the fleet's newer certificate authority over: ask again",
+            "this coordinator is still fetching the fleet's new CA; try again",
         ));
     }
     Err(ApiError::new(
         Code::InvalidConfig,
-        "this coordinator's certificate authority is not the fleet's: correct [authority] in its \
-         config",
+        "this coordinator's CA is not the fleet's CA; correct [authority] in its config",
     ))
 }
 
@@ -209,7 +210,7 @@ impl Shared {
         if self.authority.as_ref().is_some_and(|authority| authority.is_owed(&view.state)) {
             return Err(ApiError::new(
                 Code::Unavailable,
-                "the fleet was founded this moment and has not recorded its authority: ask again",
+                "the fleet was just initialized and has not recorded its CA yet; try again",
             ));
         }
         let command = Command::CreateJoinToken(CreateJoinToken {

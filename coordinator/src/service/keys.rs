@@ -88,7 +88,9 @@ impl KeysService {
         let choice = match only {
             None => Choice::of(state, &request.cluster, &request.selector)?,
             Some(_) if request.cluster.is_empty() => Choice::new(only, &request.selector)?,
-            Some(_) => return Err(convert::invalid("cluster: an agent is told of its own alone")),
+            Some(_) => {
+                return Err(convert::invalid("cluster: an agent may only query its own cluster"));
+            }
         };
         let rows = choice.clusters(state).map(|row| (Place::default().id(row.id.as_bytes()), row));
         let page = Wanted::or_all(request)?.cut_by(
@@ -98,7 +100,7 @@ impl KeysService {
         );
         let (clusters, owed): (Vec<_>, Vec<_>) = page.rows.into_iter().unzip();
         let attested = state.attests().filter(|_| only.is_none());
-        let is_admin = caller.operator("see the sealed root key", Role::Admin).is_ok();
+        let is_admin = caller.operator("read the encrypted root key", Role::Admin).is_ok();
         let authority = state.authority();
         Ok(v1::GetKeyStatusResponse {
             read: Some(self.0.read_info(&view, stale)),
@@ -169,13 +171,13 @@ impl KeysService {
         let cluster = if message.cluster_name.is_empty() {
             caller.agent()?
         } else {
-            caller.operator("replace a cluster's wraps", Role::Admin)?;
+            caller.operator("replace a cluster's wrapped keys", Role::Admin)?;
             chosen::cluster(&view.state, &message.cluster_name)?.id
         };
         if message.wraps.len() > WRAPS_BYTES_MAX {
             return Err(ApiError::new(
                 Code::TooLarge,
-                format!("a wraps file of {} bytes: none is so long", message.wraps.len()),
+                format!("the wrapped keys file is too large ({} bytes)", message.wraps.len()),
             ));
         }
         let key_bundle = convert::bundle_id(&message.key_bundle_id, "key_bundle_id")?;
@@ -341,7 +343,7 @@ impl Keys for KeysService {
         let work = async {
             let caller = self.0.caller(&request)?;
             if caller.restricted_to().is_none() {
-                caller.operator("see the state of the keys", Role::Viewer)?;
+                caller.operator("view the key status", Role::Viewer)?;
             }
             self.status(&caller, request.get_ref()).await
         };
@@ -386,7 +388,7 @@ impl Keys for KeysService {
         request: Request<v1::OrderKeysRequest>,
     ) -> Result<Response<v1::OrderKeysResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("have keys changed", Role::Admin)?;
+            self.0.caller(&request)?.operator("request a key rotation", Role::Admin)?;
             self.order(request.into_inner()).await
         };
         self.0.answer("OrderKeys", work).await

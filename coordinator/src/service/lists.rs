@@ -13,7 +13,7 @@ use crate::keeper::Look;
 
 /// A value of a newer schema must not be taken for none.
 fn known<E: TryFrom<i32>>(value: i32, field: &str) -> Result<E, ApiError> {
-    E::try_from(value).map_err(|_| convert::invalid(format!("{field}: {value} is not known here")))
+    E::try_from(value).map_err(|_| convert::invalid(format!("{field}: unknown value {value}")))
 }
 
 /// Sealed bytes of one copy, by cluster.

@@ -15,7 +15,7 @@ use crate::raft::Published;
 
 fn settled(view: &Published) -> Result<&BTreeSet<NodeId>, ApiError> {
     view.voters.settled().ok_or_else(|| {
-        ApiError::new(Code::Conflict, "a change of voters is under way: wait until it is over")
+        ApiError::new(Code::Conflict, "a voter change is in progress; wait for it to finish")
     })
 }
 
@@ -41,7 +41,7 @@ impl Shared {
             return Err(ApiError::new(
                 Code::Conflict,
                 format!(
-                    "this fleet gives coordinators their certificates itself, with a token: \
+                    "this fleet issues coordinator certificates itself; create a join token with \
                      `strongroom node token {} --address {}`",
                     message.name, message.address
                 ),

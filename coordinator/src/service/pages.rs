@@ -68,8 +68,8 @@ impl Wanted {
             let place = place.map(Place).filter(|place| wanted.token(place) == token);
             wanted.after = Some(place.ok_or_else(|| {
                 invalid(
-                    "page_token: give the next_page_token of the page before, unchanged, with the same \
-                     filters and order",
+                    "page_token: pass the next_page_token of the previous page, unchanged, with \
+                     the same filters and order",
                 )
             })?);
         }

@@ -41,7 +41,7 @@ impl PeerService {
         if self.0.raft.local().state.was_removed(node) {
             return Err(ApiError::new(
                 Code::PermissionDenied,
-                format!("node {node} was removed from the fleet: add it as a new node"),
+                format!("node {node} was removed from the fleet; add it as a new node"),
             ));
         }
         let active = self.0.raft.local().state.level();
@@ -55,7 +55,7 @@ impl PeerService {
         mut stream: Streaming<v1::SnapshotChunk>,
     ) -> Result<Vec<u8>, ApiError> {
         let Some(first) = stream.message().await? else {
-            return Err(convert::invalid("an empty snapshot stream"));
+            return Err(convert::invalid("the snapshot stream is empty"));
         };
         let head = first.header;
         let pieces = futures::stream::unfold(stream, |mut stream| async move {
@@ -77,7 +77,7 @@ impl PeerService {
     ) -> Result<v1::StoreBundleResponse, ApiError> {
         let first = stream.message().await?.and_then(|message| message.part);
         let Some(v1::store_bundle_request::Part::Begin(begin)) = first else {
-            return Err(convert::invalid("a copy begins with the message `begin`"));
+            return Err(convert::invalid("a copy must start with a `begin` message"));
         };
         let upload = Upload {
             lease: convert::lease_id(&begin.lease_id, "lease_id")?,
@@ -91,9 +91,9 @@ impl PeerService {
             let piece = match stream.message().await {
                 Ok(Some(message)) => match message.part {
                     Some(v1::store_bundle_request::Part::Data(data)) => convert::piece(data),
-                    Some(v1::store_bundle_request::Part::Begin(_)) | None => {
-                        Err(convert::invalid("a copy has one `begin`, then only `data`"))
-                    }
+                    Some(v1::store_bundle_request::Part::Begin(_)) | None => Err(convert::invalid(
+                        "a copy must have one `begin` message, followed only by `data` messages",
+                    )),
                 },
                 Ok(None) => return None,
                 Err(status) => Err(ApiError::from(status)),
@@ -165,7 +165,10 @@ impl Peer for PeerService {
         let work = async {
             self.member(&request)?;
             let unknown = |error| {
-                ApiError::new(Code::UnsupportedVersion, format!("a forwarded write: {error}"))
+                ApiError::new(
+                    Code::UnsupportedVersion,
+                    format!("cannot decode a forwarded write: {error}"),
+                )
             };
             let message = request.into_inner();
             let mut request = codec::decode_request(&message.request).map_err(unknown)?;

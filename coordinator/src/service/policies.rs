@@ -29,7 +29,7 @@ pub(crate) struct PoliciesService(pub(crate) Shared);
 
 /// A file whose tests hold in this state.
 fn tested(file: Option<&v1::PolicyFile>, view: &Published) -> Result<PolicyFile, ApiError> {
-    let file = file.ok_or_else(|| convert::invalid("file: give a policy file"))?;
+    let file = file.ok_or_else(|| convert::invalid("file: a policy file is required"))?;
     let file = PolicyFile::parse(&file.name, &file.text)?;
     file.test(&view.state)?;
     Ok(file)
@@ -70,14 +70,16 @@ impl Shared {
             (message.set.into_iter().collect(), message.remove.into_iter().collect());
         let command = SetLabels { cluster, set, remove };
         if command.set.is_empty() && command.remove.is_empty() {
-            return Err(convert::invalid("set, remove: name a label"));
+            return Err(convert::invalid("set, remove: specify at least one label"));
         }
         if let Some(key) = command.remove.iter().find(|key| command.set.contains_key(*key)) {
             return Err(convert::invalid(format!("the label {key:?} is both set and removed")));
         }
         let texts = command.set.iter().flat_map(<[&String; 2]>::from).chain(&command.remove);
         if texts.map(|text| text.len() + 2).sum::<usize>() > 2 * LABEL_BYTES_MAX {
-            return Err(convert::invalid(format!("labels take {LABEL_BYTES_MAX} bytes at most")));
+            return Err(convert::invalid(format!(
+                "the labels exceed the limit of {LABEL_BYTES_MAX} bytes"
+            )));
         }
         let command = Command::SetLabels(Box::new(command));
         let (change, view) = self.change_retention(message.write_id.as_ref(), command).await?;
@@ -118,7 +120,8 @@ impl Shared {
                 let (state, change) = (view.state.clone(), change.clone());
                 let judge = move || change.judge(&state, &cluster, now, message.points);
                 let Ok(answers) = env.blocking("judge-points", judge).await else {
-                    let error = ApiError::new(Code::Internal, "the points could not be judged");
+                    let error =
+                        ApiError::new(Code::Internal, "cannot evaluate retention for the backups");
                     return sender.send(Err(error.into())).await.ok();
                 };
                 for answer in answers {
@@ -139,13 +142,13 @@ impl Policies for PoliciesService {
         request: Request<v1::GetPoliciesRequest>,
     ) -> Result<Response<v1::GetPoliciesResponse>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("see the policies", Role::Viewer)?;
+            self.0.caller(&request)?.operator("view the policies", Role::Viewer)?;
             let stale = request.get_ref().stale;
             let view = self.0.view(stale).await?;
             let state = &view.state;
             if retention::is_first_owed(&self.0.config, state) {
-                let why = "the policy file that the fleet was founded with does not count yet; if that \
-                           lasts, the leader's log says why";
+                let why = "the fleet's initial policy file has not taken effect yet; if this persists, \
+                    check the leader's log";
                 return Err(ApiError::new(Code::Unavailable, why));
             }
             let (in_force, waiting) = (state.in_force(), state.policies_waiting());
@@ -211,7 +214,7 @@ impl Policies for PoliciesService {
         request: Request<v1::JudgePointsRequest>,
     ) -> Result<Response<Self::JudgePointsStream>, Status> {
         let work = async {
-            self.0.caller(&request)?.operator("see which points stay", Role::Viewer)?;
+            self.0.caller(&request)?.operator("view which backups are retained", Role::Viewer)?;
             self.0.judge_points(request.into_inner()).await
         };
         self.0.answer("JudgePoints", work).await

@@ -32,7 +32,9 @@ impl Shared {
             && message.count == 1
             && message.ttl_ms <= TTL_MS_MAX;
         if !is_one_admin {
-            return Err(convert::invalid("the recovery key lets in one admin, within the hour"));
+            return Err(convert::invalid(
+                "the recovery key can only authorize a token for one admin that expires within an hour",
+            ));
         }
         let token = <[u8; 32]>::try_from(&message.token_hash[..])
             .map_err(|_| convert::invalid("token_hash: expected 32 bytes"))?;
@@ -46,17 +48,18 @@ impl Shared {
         if !admission.is_signed_by(&signer, &signature) {
             return Err(ApiError::new(
                 Code::WrongKey,
-                "this is not signed by the fleet's recovery key: give its shares",
+                "the request is not signed by the fleet's recovery key; pass the shares of that key",
             ));
         }
         self.record_act("recover-admin", Subject::text(&name)).await?;
         let message = format!(
-            "admin {name} was let in by the recovery key, with the files of coordinator {node}, and \
-             not by another admin"
+            "admin {name} was granted access with the recovery key and the files of coordinator \
+             {node}, not by another admin"
         );
         let remedy = format!(
-            "if nobody of you did that, say `strongroom operator revoke {name}`, and change the certificate authority \
-             and the recovery key (`strongroom fleet authority rotate`, `strongroom key rotate`); else clear this finding"
+            "if this was not authorized, run `strongroom operator revoke {name}`, then rotate the \
+             CA and the recovery key (`strongroom fleet authority rotate`, `strongroom key \
+             rotate`); otherwise, clear this finding"
         );
         let finding = Topic::new(&ADMIN_RECOVERED, Scope::Fleet, &name);
         let finding = finding.raise(message).with_remedy(remedy);

@@ -33,7 +33,7 @@ pub(crate) struct RestoreService(pub(crate) Shared);
 
 impl RestoreService {
     fn admin<T>(&self, request: &Request<T>) -> Result<(), ApiError> {
-        self.0.caller(request)?.operator("restore a snapshot of the coordinators", Role::Admin)
+        self.0.caller(request)?.operator("restore a coordinator snapshot", Role::Admin)
     }
 
     async fn begin(
@@ -79,7 +79,7 @@ impl RestoreService {
         use v1::send_state_request::Part;
         let first = stream.message().await?.and_then(|message| message.part);
         let Some(Part::Begin(begin)) = first else {
-            return Err(convert::invalid("the state begins with the message `begin`"));
+            return Err(convert::invalid("the state must start with a `begin` message"));
         };
         let restore = convert::lease_id(&begin.restore_id, "restore_id")?;
         self.under_way(restore).await?;
@@ -93,10 +93,12 @@ impl RestoreService {
             match message.and_then(|message| message.part) {
                 Some(Part::Data(data)) => rest.extend_from_slice(&convert::piece(data)?),
                 Some(Part::Begin(_)) => {
-                    return Err(convert::invalid("a state has one `begin`, then only `data`"));
+                    return Err(convert::invalid(
+                        "the state must have one `begin` message, followed only by `data` messages",
+                    ));
                 }
                 None if is_end => {}
-                None => return Err(convert::invalid("a message without a part")),
+                None => return Err(convert::invalid("the message has no `part`")),
             }
             for bytes in pieces(&mut rest, is_end) {
                 let len = bytes.len() as u64;
@@ -139,7 +141,7 @@ impl RestoreService {
         use v1::upload_bundle_request::Part;
         let first = stream.message().await?.and_then(|message| message.part);
         let Some(Part::Begin(begin)) = first else {
-            return Err(convert::invalid("a bundle begins with the message `begin`"));
+            return Err(convert::invalid("a bundle must start with a `begin` message"));
         };
         let bundle = convert::bundle_id(&begin.bundle_id, "bundle_id")?;
         // Ours and not the sender's word: the peers wait for this index.
@@ -161,9 +163,9 @@ impl RestoreService {
             let piece = match stream.message().await {
                 Ok(Some(message)) => match message.part {
                     Some(Part::Data(data)) => convert::piece(data),
-                    Some(Part::Begin(_)) | None => {
-                        Err(convert::invalid("a bundle has one `begin`, then only `data`"))
-                    }
+                    Some(Part::Begin(_)) | None => Err(convert::invalid(
+                        "a bundle must have one `begin` message, followed only by `data` messages",
+                    )),
                 },
                 Ok(None) => return None,
                 Err(status) => Err(ApiError::from(status)),
@@ -239,7 +241,7 @@ impl RestoreService {
         let restore = state.restore().map(|restore| restore.id).ok_or_else(|| {
             ApiError::new(
                 Code::InvalidArgument,
-                "no snapshot is being restored: nothing to give up",
+                "nothing to abandon: no snapshot is being restored",
             )
         })?;
         let command = Command::AbandonRestore(AbandonRestore { restore });

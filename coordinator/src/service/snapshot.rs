@@ -64,13 +64,16 @@ impl Shared {
         request: v1::SaveSnapshotRequest,
     ) -> Result<ReceiverStreamOf<v1::SnapshotPart>, ApiError> {
         let leader = self.raft.status().leader.ok_or_else(|| {
-            ApiError::new(Code::Unavailable, "the fleet has no leader at the moment; ask again")
+            ApiError::new(Code::Unavailable, "the coordinators have no leader; try again")
         })?;
         if leader == self.config.node_id {
             return self.save_snapshot_here(request);
         }
         let mut peer = self.peers.for_bundles(leader).ok_or_else(|| {
-            ApiError::new(Code::Unavailable, format!("the leader, node {leader}, is not known yet"))
+            ApiError::new(
+                Code::Unavailable,
+                format!("the address of the leader (node {leader}) is not known yet"),
+            )
         })?;
         let request = v1::SaveSnapshotRequest { from_leader: false, ..request };
         let mut source = peer.save_snapshot(request).await?.into_inner();
@@ -96,7 +99,7 @@ impl Shared {
         let slot = self.snapshots_out.clone().try_acquire_owned().map_err(|_| {
             ApiError::new(
                 Code::ResourceExhausted,
-                "other snapshots are being saved through this coordinator; ask again later",
+                "this coordinator is busy saving other snapshots; try again later",
             )
         })?;
         Ok(self.begin_snapshot(request, Some(slot)))
@@ -218,8 +221,8 @@ impl Shared {
         let finding = Topic::of_fleet(&STATE_LARGE);
         let due = is_large(bytes).then(|| {
             finding.raise(format!(
-                "the coordinators' state has {}; from {} on no snapshot of it is saved, because none \
-                 could be restored",
+                "the coordinators' state is {}; above {}, snapshots are no longer saved because \
+                 they could not be restored",
                 ByteCount::new(bytes),
                 ByteCount::new(limits::RESTORE_BYTES_MAX)
             ))
@@ -345,7 +348,7 @@ impl Sending<'_> {
         match tokio::time::timeout(READER_PATIENCE, sending).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => {
-                Err(ApiError::new(Code::Unavailable, "nobody reads the snapshot any more"))
+                Err(ApiError::new(Code::Unavailable, "the client stopped reading the snapshot"))
             }
         }
     }

@@ -44,13 +44,13 @@ struct Watch {
 }
 
 fn gone(why: &str, oldest: LogIndex) -> ApiError {
-    let message = format!("{why}: list anew, and watch after the list's `read`");
+    let message = format!("{why}; list again, then watch from the `read` position of that list");
     ApiError::new(Code::UpdatesGone, message).with_fact("oldest_log_index", oldest)
 }
 
 impl From<Gone> for ApiError {
     fn from(Gone(oldest): Gone) -> Self {
-        gone(&format!("this coordinator has the updates after log index {oldest} only"), oldest)
+        gone(&format!("this coordinator only has the updates after log index {oldest}"), oldest)
     }
 }
 
@@ -104,7 +104,10 @@ impl Watch {
         let (feed, log_id) = (&shared.feed, view.state.log_id().get());
         let after = request.after.map_or(view.applied, |read| LogIndex::new(read.log_index));
         if request.after.is_some_and(|read| ![0, log_id].contains(&read.log_id)) {
-            return Err(gone("the fleet was restored or recovered by force since", feed.floor()));
+            return Err(gone(
+                "the fleet has since been restored from a snapshot or recovered by force",
+                feed.floor(),
+            ));
         }
         if after > view.applied {
             let why = format!("the log ends at index {}, before {after}", view.applied);
@@ -194,7 +197,10 @@ fn deleted<'a>(entries: impl Iterator<Item = &'a Entry>, named: &str) -> Option<
 }
 
 fn ending() -> ApiError {
-    ApiError::new(Code::Unavailable, "this coordinator is being stopped; go on at another one")
+    ApiError::new(
+        Code::Unavailable,
+        "this coordinator is shutting down; resume on another coordinator",
+    )
 }
 
 #[tonic::async_trait]

@@ -50,11 +50,11 @@ impl Follow {
         let bad = |what: String| damaged(name, what);
         let segment = Segment::parse(bytes).map_err(|error| bad(error.to_string()))?;
         if segment.fleet != self.fleet || name != entry_name(segment.number()) {
-            return Err(bad("is another one than its name says".to_owned()));
+            return Err(bad("does not match its name".to_owned()));
         }
         match segment.previous.number.checked_sub(self.at.number) {
             Some(0) if segment.previous == self.at => {}
-            Some(0) | None => return Err(bad("does not follow the one before it".to_owned())),
+            Some(0) | None => return Err(bad("does not continue the previous segment".to_owned())),
             // Whether it is the true one is for what follows to say.
             Some(gap) => self.missing += gap,
         }
@@ -74,7 +74,7 @@ impl Follow {
         match base.number.checked_sub(self.at.number) {
             Some(0) if self.at == base => {}
             Some(0) | None => {
-                return Err(damaged("audit", "does not lead to where the state says"));
+                return Err(damaged("audit", "does not end at the position recorded in the state"));
             }
             Some(gap) => self.missing += gap,
         }

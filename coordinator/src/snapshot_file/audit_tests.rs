@@ -70,9 +70,9 @@ fn audit_in_a_snapshot_is_recomputed_from_the_first_entry_to_the_last() {
     last.act = "another-act".to_owned();
     changed.entries[1023] = coordinator_core::codec::encode_audit_entry(&last).into();
     for (what, entries, part) in [
-        ("another name", vec![renamed(0, 1)], "another one than its name says"),
-        ("out of order", vec![entry(1), entry(0)], "does not follow"),
-        ("twice", vec![entry(0), entry(0)], "does not follow"),
+        ("another name", vec![renamed(0, 1)], "does not match its name"),
+        ("out of order", vec![entry(1), entry(0)], "does not continue"),
+        ("twice", vec![entry(0), entry(0)], "does not continue"),
         ("swapped entries", vec![entry(0), (audit_entry_name(1), forged.encode())], "belongs"),
         ("a changed entry", vec![entry(0), (audit_entry_name(1), changed.encode())], "lead"),
         ("more than the state", vec![entry(0), entry(1), renamed(1, 2)], "name"),

@@ -62,7 +62,7 @@ impl<W: Write> Frames<W> {
 
 /// After an error nothing more is written.
 fn gone() -> io::Error {
-    io::Error::other("writing has ended with an error")
+    io::Error::other("the writer stopped with an error")
 }
 
 impl<W: Write> Write for Frames<W> {

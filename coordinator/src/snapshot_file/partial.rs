@@ -126,9 +126,9 @@ pub fn salvage(file: impl Read + Seek) -> Result<Usable, SnapshotFileError> {
     let state_is_proved =
         is_listed(STATE, &state_sha256) || (is_cut && first_frame_is_whole(&mut file));
     if !state_is_proved && !is_cut {
-        return Err(damaged(STATE, "is not as it was saved"));
+        return Err(damaged(STATE, "does not match its checksum"));
     }
-    let fleet = state.fleet().ok_or_else(|| damaged(STATE, "holds no fleet"))?;
+    let fleet = state.fleet().ok_or_else(|| damaged(STATE, "contains no fleet"))?;
     let meta =
         meta.filter(|(meta, sha256)| meta.fleet == fleet.id && (is_cut || is_listed(META, sha256)));
     let meta = match meta {

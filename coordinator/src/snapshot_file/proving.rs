@@ -142,7 +142,7 @@ impl Written {
 fn ended(checked: &Checked) -> Result<Summary, SnapshotFileError> {
     let panicked = |_| SnapshotFileError::Io {
         what: "check",
-        source: io::Error::other("its thread panicked"),
+        source: io::Error::other("the verification thread panicked"),
     };
     checked.recv().map_err(panicked)?
 }
@@ -180,7 +180,7 @@ fn read_back(
     }
     Err(SnapshotFileError::Damaged {
         entry: "the file".to_owned(),
-        what: "does not read back as it was written".to_owned(),
+        what: "differs from the written data when read back".to_owned(),
     })
 }
 

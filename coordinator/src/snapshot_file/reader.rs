@@ -93,7 +93,7 @@ pub(super) fn unreadable(error: io::Error) -> SnapshotFileError {
         io::ErrorKind::UnexpectedEof => SnapshotFileError::CutShort,
         // Of the decompressor, and not of the system.
         _ if error.raw_os_error().is_none() => {
-            damaged("the archive", format!("does not unpack ({error})"))
+            damaged("the archive", format!("cannot be decompressed ({error})"))
         }
         _ => SnapshotFileError::Io { what: "read", source: error },
     }
@@ -125,13 +125,13 @@ pub(super) fn inspect_and_tell(
     for entry in archive.entries().map_err(unreadable)?.raw(true) {
         let mut entry = entry.map_err(|error| match (error.kind(), check.meta.is_some()) {
             (io::ErrorKind::UnexpectedEof, _) => SnapshotFileError::CutShort,
-            (_, false) => stranger("it does not unpack"),
+            (_, false) => stranger("it cannot be decompressed"),
             (_, true) => damaged("the archive", error.to_string()),
         })?;
         let name = entry.path().ok().and_then(|path| path.to_str().map(str::to_owned));
         let name = name.ok_or_else(|| stranger("an entry has no readable name"))?;
         if entry.header().entry_type() != tar::EntryType::Regular {
-            return Err(damaged(&name.escape_debug().to_string(), "is no plain file"));
+            return Err(damaged(&name.escape_debug().to_string(), "is not a regular file"));
         }
         let (bytes, told) = (entry.size(), check.sums.text().len());
         check.entry(&name, bytes, &mut entry)?;
@@ -153,7 +153,7 @@ fn require_end(mut rest: impl Read) -> Result<(), SnapshotFileError> {
             length if piece[..length].iter().any(|byte| *byte != 0) => {
                 return Err(damaged(
                     "the archive",
-                    "goes on behind its end: is it two in one file?",
+                    "has trailing data (two snapshots may be concatenated)",
                 ));
             }
             _ => {}
@@ -226,7 +226,7 @@ impl Check {
         entry: &mut dyn Read,
     ) -> Result<(), SnapshotFileError> {
         if self.seal.is_some() {
-            return Err(damaged(name, "stands behind the seal"));
+            return Err(damaged(name, "comes after the final leader confirmation"));
         }
         match name {
             META if self.meta.is_none() => {
@@ -246,7 +246,7 @@ impl Check {
                 self.seal = Some(seal);
                 Ok(())
             }
-            _ if self.sums_seen => Err(damaged(name, "is not covered by the sums")),
+            _ if self.sums_seen => Err(damaged(name, "is not covered by the checksums")),
             _ if name.starts_with(AUDIT) => self.audit(name, entry),
             _ => self.bundle(name, bytes, entry),
         }
@@ -293,7 +293,7 @@ impl Check {
     /// Takes over the state; or says what of it is not known here.
     fn decoded(&mut self) -> Result<Option<codec::DecodeError>, SnapshotFileError> {
         let Some(decoding) = self.decoding.take() else { return Ok(None) };
-        let decoded = decoding.join().map_err(|_| damaged(STATE, "is more than can be read"))?;
+        let decoded = decoding.join().map_err(|_| damaged(STATE, "is too large to read"))?;
         let (state, rest) = match decoded {
             Ok(decoded) => decoded,
             // Damage may look like that: the sums tell.
@@ -303,7 +303,7 @@ impl Check {
             Err(error) => return Err(damaged(STATE, format!("cannot be read: {error}"))),
         };
         if rest > 0 {
-            return Err(damaged(STATE, "goes on behind its end"));
+            return Err(damaged(STATE, "has trailing data"));
         }
         self.state = Some(state);
         Ok(None)
@@ -313,7 +313,7 @@ impl Check {
         let bytes = self.hashed_text(name, entry, SEGMENT_BYTES_MAX)?;
         self.audit_bytes += bytes.len() as u64;
         let follow = self.follow.as_mut().filter(|_| self.bundles.is_empty());
-        let follow = follow.ok_or_else(|| damaged(name, "does not belong there"))?;
+        let follow = follow.ok_or_else(|| damaged(name, "is an unexpected entry"))?;
         follow.segment(name, &bytes, AuditHead::pass)
     }
 
@@ -326,16 +326,16 @@ impl Check {
         let id: BundleId = name
             .strip_prefix(BUNDLES)
             .and_then(|id| id.parse().ok())
-            .ok_or_else(|| damaged(name, "does not belong there"))?;
+            .ok_or_else(|| damaged(name, "is an unexpected entry"))?;
         let mut hashing = Hashing::new(entry);
         io::copy(&mut hashing, &mut io::sink()).map_err(unreadable)?;
         let found = hashing.finalize();
         self.sums.add(name, &found);
         if found[..] != id.as_bytes()[..] {
-            return Err(damaged(name, "holds other bytes than its name says"));
+            return Err(damaged(name, "does not match the checksum in its name"));
         }
         if !self.bundles.insert(id) {
-            return Err(damaged(name, "is there twice"));
+            return Err(damaged(name, "appears twice"));
         }
         self.bundle_bytes += bytes;
         Ok(())
@@ -346,7 +346,7 @@ impl Check {
         let unknown = self.decoded()?;
         let limit = self.sums.text().len() as u64;
         if text(SUMS, entry, limit)? != self.sums.text().as_bytes() {
-            return Err(damaged(SUMS, "does not fit the entries before it"));
+            return Err(damaged(SUMS, "does not match the preceding entries"));
         }
         if let Some(unknown) = unknown {
             return Err(SnapshotFileError::Newer(unknown));
@@ -365,16 +365,16 @@ impl Check {
             });
         };
         let (state, (state_bytes, state_sha256)) =
-            self.state.zip(self.encoded).ok_or_else(|| damaged(STATE, "is not there"))?;
+            self.state.zip(self.encoded).ok_or_else(|| damaged(STATE, "is missing"))?;
         if seal.sums_sha256 != self.sums.sha256() {
-            return Err(damaged(SEAL, "is over other sums"));
+            return Err(damaged(SEAL, "confirms different checksums"));
         }
         let same_leader = seal.leader == meta.leader && seal.term == meta.term;
         if !same_leader || seal.sealed_index <= meta.index || meta.index < meta.confirmed_index {
-            return Err(damaged(SEAL, "is not of the leader and the log that meta.json names"));
+            return Err(damaged(SEAL, "does not match the leader and log position in meta.json"));
         }
         if state.fleet().map(|fleet| fleet.id) != Some(meta.fleet) {
-            return Err(damaged(STATE, "is of another fleet than meta.json says"));
+            return Err(damaged(STATE, "belongs to a different fleet than meta.json specifies"));
         }
         let (mut absent_bundles, mut missing) = (0, 0);
         for (_, row) in state.bundles().filter(|(id, _)| !self.bundles.contains(id)) {
@@ -387,9 +387,9 @@ impl Check {
             }
         }
         if meta.includes_bundles && missing > 0 {
-            return Err(damaged("bundles", format!("lack {missing} that points need")));
+            return Err(damaged("bundles", format!("are incomplete: backups need {missing} more")));
         }
-        let follow = self.follow.ok_or_else(|| damaged(STATE, "is not there"))?;
+        let follow = self.follow.ok_or_else(|| damaged(STATE, "is missing"))?;
         let audit = follow.finish(&state)?;
         let summary = Summary {
             audit,
@@ -420,7 +420,7 @@ pub(super) fn read_meta(text: &[u8]) -> Result<Meta, SnapshotFileError> {
         |what: &str| SnapshotFileError::NotASnapshot { what: format!("its {META} {what}") };
     let head: Head = serde_json::from_slice(text).map_err(|_| stranger("cannot be read"))?;
     if head.format != FORMAT {
-        return Err(stranger("is of something else"));
+        return Err(stranger("describes a different format"));
     }
     if !(VERSION_WITHOUT_AUDIT..=VERSION).contains(&head.version) {
         return Err(SnapshotFileError::Version { found: head.version });

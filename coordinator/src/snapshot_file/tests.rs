@@ -171,7 +171,7 @@ fn invariant_s1_without_the_right_seal_it_is_no_snapshot() {
     }
     let other = Seal { sums_sha256: "00".repeat(32), ..good.seal.clone() };
     let error = writer.finish(&other).err().unwrap();
-    assert!(error.to_string().contains("what the leader sealed"), "{error}");
+    assert!(error.to_string().contains("the leader's checksum"), "{error}");
 
     for (seal, what) in [
         (Seal { leader: 2, ..good.seal.clone() }, "another leader"),
@@ -225,7 +225,7 @@ fn snapshot_file_of_strange_entries_is_refused() {
         archive.append(&header, std::io::empty()).unwrap();
         let file = archive.into_inner().unwrap().finish().unwrap();
         let error = inspect(&file[..]).unwrap_err();
-        assert!(error.to_string().contains("is no plain file"), "{kind:?}: {error}");
+        assert!(error.to_string().contains("is not a regular file"), "{kind:?}: {error}");
     }
 }
 
@@ -248,8 +248,8 @@ fn snapshot_file_holds_what_it_says_and_nothing_else() {
     other.fleet = FleetId::from_bytes([2; 16]);
     let mut made = Made::good();
     made.entries[0].1 = serde_json::to_vec(&other).unwrap();
-    assert!(refused(&Made::of(made.entries)).to_string().contains("another fleet"));
-    for (version, said) in [(1, "no released strongroom wrote that"), (6, "use a newer")] {
+    assert!(refused(&Made::of(made.entries)).to_string().contains("a different fleet"));
+    for (version, said) in [(1, "no strongroom release writes"), (6, "use a newer")] {
         let mut other = serde_json::to_value(meta()).unwrap();
         other["version"] = version.into();
         let mut made = Made::good();
@@ -313,7 +313,7 @@ fn snapshot_file_lacks_no_bundle_that_somebody_had() {
     let found = inspect(&made(&meta, &encoded).file()[..]).unwrap();
     assert_eq!((found.summary.bundles, found.summary.absent_bundles), (0, 4));
     let older = Meta { version: 3, ..meta.clone() };
-    assert!(refused(&made(&older, &encoded)).to_string().contains("lack 4 that points need"));
+    assert!(refused(&made(&older, &encoded)).to_string().contains("backups need 4 more"));
     // The same rows, of which the first has a holder again.
     let mut held = state;
     let command = Command::RecordHolders(RecordHolders {
@@ -328,7 +328,7 @@ fn snapshot_file_lacks_no_bundle_that_somebody_had() {
     assert!(apply(&mut held, &request, &log).outcome.refusal().is_none());
     let mut encoded = Vec::new();
     codec::write_state(&held, &mut encoded).unwrap();
-    assert!(refused(&made(&meta, &encoded)).to_string().contains("lack 1 that points need"));
+    assert!(refused(&made(&meta, &encoded)).to_string().contains("backups need 1 more"));
 }
 
 /// The limit of a restore, and no other: what `inspect` finds good comes back.
@@ -347,7 +347,7 @@ fn snapshot_file_with_more_state_than_can_be_restored_is_refused_as_that() {
     };
     let error = begun(most + 1);
     assert_eq!(error.code(), Code::TooLarge, "{error}");
-    assert!(error.to_string().contains("at most 4.0 GiB"), "{error}");
+    assert!(error.to_string().contains("up to 4.0 GiB"), "{error}");
     assert_eq!(begun(most).code(), Code::Damaged, "no more is wrong with it than that it ends");
     assert!(require_restorable(most).is_ok() && require_restorable(most + 1).is_err());
 }
@@ -358,5 +358,5 @@ fn snapshot_file_with_another_one_behind_it_is_refused() {
     assert!(inspect(&good[..]).is_ok());
     let error = inspect(&[&good[..], &good[..]].concat()[..]).unwrap_err();
     assert_eq!(error.code(), Code::Damaged);
-    assert!(error.to_string().contains("two in one file"), "{error}");
+    assert!(error.to_string().contains("concatenated"), "{error}");
 }

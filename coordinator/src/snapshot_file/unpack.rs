@@ -45,7 +45,7 @@ impl<R: BufRead> Unpacked<R> {
     fn spare(&mut self) -> io::Result<()> {
         let mut length = [0; 4];
         self.file.read_exact(&mut length)?;
-        let damaged = || io::Error::other("the spare bytes are damaged");
+        let damaged = || io::Error::other("the redundancy data is damaged");
         let mut left = u32::from_le_bytes(length).checked_sub(4).ok_or_else(damaged)? as usize;
         let mut found = 0;
         while left > 0 {

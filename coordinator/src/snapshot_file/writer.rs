@@ -49,7 +49,7 @@ impl<W: Write> Writer<W> {
     /// When there are more than were announced, or the file cannot be written.
     pub(super) fn data(&mut self, data: &[u8]) -> Result<(), SnapshotFileError> {
         let Some((name, left, _)) = &mut self.open else {
-            return Err(surplus("an entry that was not begun"));
+            return Err(surplus("an entry without a header"));
         };
         let Some(rest) = left.checked_sub(data.len() as u64) else {
             let name = name.clone();
@@ -80,7 +80,8 @@ impl<W: Write> Writer<W> {
         if seal.sums_sha256 != sums.sha256() {
             return Err(SnapshotFileError::Damaged {
                 entry: SUMS.to_owned(),
-                what: "is not what the leader sealed: the bytes changed on their way".to_owned(),
+                what: "does not match the leader's checksum: the data changed in transit"
+                    .to_owned(),
             });
         }
         self.whole(SUMS, sums.text().as_bytes())?;
@@ -141,6 +142,6 @@ impl<W: Write> Writer<W> {
 fn surplus(name: &str) -> SnapshotFileError {
     SnapshotFileError::Damaged {
         entry: name.to_owned(),
-        what: "arrived with more bytes than were announced".to_owned(),
+        what: "arrived with more bytes than declared".to_owned(),
     }
 }

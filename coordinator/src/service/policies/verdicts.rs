@@ -26,7 +26,9 @@ impl Change {
             Some(DelayedAct::SetLabels { cluster, labels }) => {
                 Ok(Self::Labels(*cluster, labels.clone()))
             }
-            Some(_) => Err(convert::invalid(format!("act {act} is of no policy and no label"))),
+            Some(_) => Err(convert::invalid(format!(
+                "pending change {act} is not a policy or label change"
+            ))),
             None => {
                 let refusal = Refusal::ActUnknown { act };
                 Err(ApiError::new(refusal.code(), refusal.to_string()))
