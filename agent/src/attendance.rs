@@ -131,10 +131,11 @@ impl Attendance {
             leaves,
             agent: Some(version()),
         });
-        let asked = self.client.call("asking whether this agent may act", |channel| {
-            let request = request.clone();
-            async move { BackupClient::new(channel).attend(request).await }
-        });
+        let asked =
+            self.client.call("checking whether this agent is the active instance", |channel| {
+                let request = request.clone();
+                async move { BackupClient::new(channel).attend(request).await }
+            });
         let held = match asked.await {
             Ok(answer) => answer.held,
             // Coordinators of an older program: there, nobody is held back.

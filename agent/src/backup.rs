@@ -53,7 +53,7 @@ pub enum BackupError {
     #[error("{}", all_of(.0))]
     Sources(Vec<SourceError>),
     /// Sealing failed.
-    #[error("cannot seal: {}", why_not_sealed(.0))]
+    #[error("cannot encrypt the backup: {}", why_not_sealed(.0))]
     Seal(#[from] SealError),
     /// What was noted of the newest point.
     #[error(transparent)]
@@ -68,7 +68,7 @@ pub enum BackupError {
         source: Box<OpenError>,
     },
     /// Manifests do not fit together.
-    #[error("the last point's manifest and its base do not fit together: {0}")]
+    #[error("the previous backup's manifest is inconsistent with its base manifest: {0}")]
     Manifest(#[from] ManifestError),
     /// The fleet did not answer, or refused.
     #[error(transparent)]
@@ -78,8 +78,8 @@ pub enum BackupError {
     Store(Box<StoreError>),
     /// One coordinator's word stands against another's.
     #[error(
-        "the coordinator at {by} acknowledged point {sequence}, and the one at {against} says that it is not \
-         there: one of them lies or is broken, and the point does not count"
+        "backup {sequence} is not confirmed: the coordinator at {by} acknowledged it, but the \
+         coordinator at {against} does not have it; one of them is faulty or compromised"
     )]
     Denied {
         /// The point.
@@ -91,8 +91,8 @@ pub enum BackupError {
     },
     /// The certificate is another cluster's.
     #[error(
-        "this agent's certificate is of cluster {found}, its config says {expected}: use the \
-         certificate that belongs to it, or correct `cluster`"
+        "the agent's certificate is for cluster {found}, but the config names {expected}: use the \
+         certificate for that cluster, or correct `cluster` in agent.toml"
     )]
     OtherCluster {
         /// Name in the config.
@@ -102,8 +102,8 @@ pub enum BackupError {
     },
     /// Registered with another key.
     #[error(
-        "the cluster is registered with signing key {registered}, this agent's is {ours}: \
-         restore signing.key from your copy, or register the new one"
+        "the cluster is registered with signing key {registered}, but this agent has {ours}: \
+         restore signing.key from your copy, or register the new key"
     )]
     OtherSigningKey {
         /// Fingerprint in the fleet.
@@ -113,8 +113,8 @@ pub enum BackupError {
     },
     /// The fleet's recovery key is not the pinned one.
     #[error(
-        "the fleet's recovery key is {found}, this agent pins {pinned}: nothing is sealed to a \
-         key that was not approved; compare both with `recovery.pub`"
+        "refusing to encrypt for an unapproved recovery key: the coordinators report {found}, but \
+         this agent pins {pinned}; compare both fingerprints with `recovery.pub`"
     )]
     OtherRecoveryKey {
         /// Fingerprint of `recovery.pub`.
@@ -126,19 +126,19 @@ pub enum BackupError {
     #[error("{0}")]
     Held(String),
     /// Somebody changed the store secret while a backup was made.
-    #[error("the KEK was changed during the backup: nothing was committed")]
+    #[error("the cluster key changed during the backup; nothing was committed")]
     KekChanged,
     /// The fleet's answer makes no sense.
-    #[error("the fleet's answer lacks {0}")]
+    #[error("the coordinator's response has a missing or invalid {0}")]
     Answer(&'static str),
     /// The agent is being stopped.
-    #[error("the backup was interrupted because the agent stops; nothing was committed")]
+    #[error("the backup was interrupted because the agent is stopping; nothing was committed")]
     Interrupted,
     /// A bug.
     #[error(transparent)]
     Panicked(#[from] BlockingPanicked),
     /// A bug: a blob was sealed and its place is not known.
-    #[error("a piece of an item was lost between reading and sealing: this is a bug")]
+    #[error("part of an item was lost between reading and encryption; this is a bug")]
     Lost,
 }
 
@@ -146,7 +146,8 @@ pub enum BackupError {
 fn why_not_sealed(error: &SealError) -> String {
     match error.code() {
         Code::NoSpace => {
-            "the disk of this host is full, not a coordinator's; an agent seals in its state_dir"
+            "the disk that holds the agent's state_dir is full; free space on the agent's host, \
+             not on a coordinator"
                 .to_owned()
         }
         _ => error.to_string(),
@@ -226,7 +227,7 @@ mod tests {
         let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
         let error = BackupError::from(SealError::Write(full));
         assert_eq!(error.code(), Code::NoSpace);
-        assert!(error.to_string().contains("the disk of this host is full"), "{error}");
+        assert!(error.to_string().contains("the agent's state_dir is full"), "{error}");
         assert!(error.is_of_full_disk());
         let theirs = BackupError::from(ApiError::new(Code::NoSpace, "node 1 has no room"));
         assert!(!theirs.is_of_full_disk());

@@ -196,7 +196,7 @@ impl Config {
             problems.push(format!("cluster: {error}"));
         }
         if raw.coordinators.is_empty() {
-            problems.push("coordinators: name at least one, as \"host:port\"".to_owned());
+            problems.push("coordinators: set at least one address, as \"host:port\"".to_owned());
         }
         for error in raw.coordinators.iter().filter_map(|address| check_address(address).err()) {
             problems.push(format!("coordinators: {error}"));
@@ -210,8 +210,7 @@ impl Config {
         let state_dir = base.join(raw.state_dir);
         let store_secret = raw.store_secret.map(|secret| check_secret(base, secret, &mut problems));
         if raw.sources.is_empty() {
-            problems
-                .push("sources: there is nothing to back up: add a [[sources]] table".to_owned());
+            problems.push("sources: no sources are configured: add a [[sources]] table".to_owned());
         }
         let mut sources: Vec<SourceConfig> = Vec::new();
         for value in tables {
@@ -261,12 +260,14 @@ fn check_secret(base: &Path, raw: RawStoreSecret, problems: &mut Vec<String>) ->
     for (key, name) in [("namespace", &raw.namespace), ("name", &raw.name)] {
         if check_cluster_name(name).is_err() {
             problems.push(format!(
-                "store_secret.{key}: {name:?}: use 1 to 63 lower-case letters, digits and hyphens"
+                "store_secret.{key}: {name:?}: use 1 to 63 lowercase letters, digits and hyphens"
             ));
         }
     }
     if raw.context.is_some() && raw.kubeconfig.is_none() {
-        problems.push("store_secret.context: it needs a kubeconfig: add one".to_owned());
+        problems.push(
+            "store_secret.context: requires `kubeconfig`: set it, or remove `context`".to_owned(),
+        );
     }
     let kubeconfig = raw.kubeconfig.map(|path| base.join(path));
     let connection = Connection { kubeconfig, context: raw.context };
@@ -293,15 +294,18 @@ fn read_source(
     }
     let name = name.unwrap_or_else(|| kind.clone());
     if check_cluster_name(&name).is_err() {
-        let words = "use 1 to 63 lower-case letters, digits and hyphens";
+        let words = "use 1 to 63 lowercase letters, digits and hyphens";
         table.problem("name", format!("{name:?}: {words}"));
     }
     if others.iter().any(|other| other.name == name) {
-        table.problem("name", format!("two sources are called {name:?}: give each its own name"));
+        table.problem(
+            "name",
+            format!("duplicate source name {name:?}: give each source a unique name"),
+        );
     }
     let Some(known) = Kind::named(&kind) else {
         let known = Kind::names();
-        table.problem("kind", format!("{kind:?} is unknown: this version knows {known}"));
+        table.problem("kind", format!("unknown kind {kind:?}: supported kinds are {known}"));
         return Ok(None);
     };
     Ok(Some(SourceConfig { name, kind: Some(known), settings: (known.read)(table)? }))
@@ -327,12 +331,12 @@ fn explain(message: &str, also: &[&str]) -> String {
         let known: Vec<&str> = also.iter().copied().chain(quoted).collect();
         return match meant(key, known.iter().copied()) {
             Some(meant) => format!("unknown key `{key}`: did you mean `{meant}`?"),
-            None => format!("unknown key `{key}`: known here are {}", known.join(", ")),
+            None => format!("unknown key `{key}`: valid keys are {}", known.join(", ")),
         };
     }
     if message.starts_with("missing field") {
         let Some(key) = quoted.next() else { return message.to_owned() };
-        return format!("the key `{key}` is missing: add it");
+        return format!("missing required key `{key}`: add it");
     }
     message.trim_end().replace('\n', ", ")
 }

@@ -87,16 +87,19 @@ fn config_problems_name_file_line_key_and_remedy() {
         ),
         (
             swap("exclude =", "banana ="),
-            "/conf/agent.toml:19: unknown key `banana`: known here are kind, name, path, keys, \
+            "/conf/agent.toml:19: unknown key `banana`: valid keys are kind, name, path, keys, \
              include, exclude",
         ),
-        (swap("cluster = \"prod-eu\"\n", ""), "the key `cluster` is missing: add it"),
+        (swap("cluster = \"prod-eu\"\n", ""), "missing required key `cluster`: add it"),
         (swap("\"prod-eu\"", "\"Prod EU\""), "cluster: \"Prod EU\" is not a cluster name"),
         (swap("b.example:7401", "b.example"), "\"b.example\" is no host:port, because its port"),
         (swap("b.example:7401", "https://b.example:7401"), "write HOST:PORT, as in 10.0.0.1:7401"),
         (swap("[\"tmp\"]", "[\"*[\"]"), "sources.exclude: "),
-        (swap("\"directory\"", "\"tape\""), "sources.kind: \"tape\" is unknown"),
-        (swap("\"state\"", "\"/etc/x/../cluster/\""), "state_dir: it is the source /etc/cluster"),
+        (swap("\"directory\"", "\"tape\""), "sources.kind: unknown kind \"tape\""),
+        (
+            swap("\"state\"", "\"/etc/x/../cluster/\""),
+            "state_dir: same directory as source /etc/cluster",
+        ),
         (swap("= 5", "= \"fast\""), "/conf/agent.toml:13: invalid type"),
         (
             swap("[upload]", "[upload]\ncarry_bytes_max = 20000"),
@@ -141,10 +144,10 @@ fn config_of_a_kubernetes_source() {
     for (source, expected) in [
         (
             "path = \"/etc\"\n",
-            "/conf/agent.toml:17: unknown key `path`: known here are kind, name, ",
+            "/conf/agent.toml:17: unknown key `path`: valid keys are kind, name, ",
         ),
-        ("[[sources.controllers]]\nfresh = 1\n", "unknown key `fresh`: known here are name, "),
-        ("context = \"c\"\n", "sources.context: it needs a kubeconfig"),
+        ("[[sources.controllers]]\nfresh = 1\n", "unknown key `fresh`: valid keys are name, "),
+        ("context = \"c\"\n", "sources.context: requires `kubeconfig`"),
         ("keys = [\"*[\"]\n", "sources.keys: "),
     ] {
         let error = parse(source).unwrap_err().to_string();
@@ -172,8 +175,8 @@ fn config_of_a_store_secret_leaves_it_out_of_the_clusters_objects() {
     assert_eq!(excluded, [vec!["core/Secret/ops/strongroom-store-secret".to_owned()], vec![]]);
     for (table, expected) in [
         ("namespace = \"Ops\"", "store_secret.namespace: \"Ops\""),
-        ("namespace = \"ops\"\ncontext = \"c\"", "store_secret.context: it needs a kubeconfig"),
-        ("name = \"x\"", "the key `namespace` is missing"),
+        ("namespace = \"ops\"\ncontext = \"c\"", "store_secret.context: requires `kubeconfig`"),
+        ("name = \"x\"", "missing required key `namespace`"),
     ] {
         let error = parse(&format!("[store_secret]\n{table}\n{two}")).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
@@ -224,11 +227,14 @@ fn config_of_controllers() {
     assert_eq!(key_secret, "core/Secret/nv/neuvector-store-secret");
     for (more, expected) in [
         (format!("{head}workload = \"apps/DaemonSet/nv/x\"\n"), "controllers.workload: \"apps/D"),
-        (format!("{head}{workload}vendor = \"x\"\n"), "controllers.vendor: \"x\" is unknown"),
-        (format!("{head}{workload}auto_restore = \"on_empty\"\n"), "controllers.objects: auto_"),
+        (format!("{head}{workload}vendor = \"x\"\n"), "controllers.vendor: unknown vendor \"x\""),
+        (format!("{head}{workload}auto_restore = \"on_empty\"\n"), "controllers.objects: required"),
         (format!("{head}{workload}key_secret = \"s\"\n"), "controllers.key_secret: \"s\""),
-        (format!("{head}{workload}{head}{workload}"), "two are called \"nv\""),
-        (format!("on_change = false\n{head}{workload}"), "sources.controllers: what is watched"),
+        (format!("{head}{workload}{head}{workload}"), "duplicate name \"nv\""),
+        (
+            format!("on_change = false\n{head}{workload}"),
+            "sources.controllers: watching controllers",
+        ),
         (format!("{head}{workload}auto_restore = \"maybe\"\n"), "unknown variant"),
     ] {
         let error = parse(&more).unwrap_err().to_string();
@@ -246,13 +252,13 @@ fn config_of_a_command() {
     let with = |key: &str| format!("command = [\"pg_dump\"]\n{key}");
     parse(&with("file = \"dumps/shop.sql\"\ntimeout_seconds = 604800")).unwrap();
     for (keys, expected) in [
-        (String::new(), "the key `command` is missing"),
-        ("command = []".to_owned(), "sources.command: it is empty"),
-        ("command = [\"pg_dump shop\"]".to_owned(), "no shell takes it apart"),
-        ("command = \"pg_dump shop\"".to_owned(), "no shell takes it apart"),
-        (with("file = \"../shop.sql\""), "sources.file: \"../shop.sql\": write a name"),
+        (String::new(), "missing required key `command`"),
+        ("command = []".to_owned(), "sources.command: must not be empty"),
+        ("command = [\"pg_dump shop\"]".to_owned(), "does not run in a shell"),
+        ("command = \"pg_dump shop\"".to_owned(), "does not run in a shell"),
+        (with("file = \"../shop.sql\""), "sources.file: \"../shop.sql\": use a file name"),
         (with("file = \"/srv/shop.sql\""), "or a relative path"),
-        (with(&format!("file = \"{}\"", "x".repeat(256))), "more than 255 bytes"),
+        (with(&format!("file = \"{}\"", "x".repeat(256))), "exceed 255 bytes"),
         (with("timeout_seconds = 0"), "sources.timeout_seconds: 0: use 1 to 604800"),
         (with("timeout_seconds = 9223372036854775807"), "use 1 to 604800"),
         (with("path = \"/srv\""), "unknown key `path`"),

@@ -3,53 +3,59 @@
 pub mod source;
 
 proto_types::finding_kinds! {
-    /// The disk of an agent's host is full. Its cluster is not backed up until there is room. The points
-    /// before are there.
+    /// The disk on an agent's host is full. The cluster is not backed up until you free space. Existing
+    /// backups are unaffected.
     AGENT_DISK_FULL = "agent-disk-full", Critical, ByItself,
-        "make room on the disk of its state_dir, or move that to a larger one; this finding ends by itself: \
-         docs/operations/disk-full.md";
-    /// No backup of a cluster has succeeded for five minutes, though the fleet and the sources answer. What
-    /// changes there is not backed up.
+        "free space on the disk that holds the agent's state_dir, or move state_dir to a larger \
+         disk. The finding clears automatically. See docs/operations/disk-full.md";
+    /// A cluster's backups have failed for five minutes, although the coordinators and sources are
+    /// reachable. New changes are not backed up.
     BACKUP_FAILING = "backup-failing", Critical, ByItself,
-        "the agent's log says why; a full disk under its state_dir is a common reason";
-    /// The fleet offered an agent an older newest point than it had acknowledged, or another one. Points
-    /// are lost, or a coordinator withholds them.
+        "check the agent's log for the cause. A full disk under state_dir is a common one";
+    /// The coordinators reported an older or different latest backup than the one they acknowledged to the
+    /// agent. Backups were lost, or a coordinator is withholding them.
     HEAD_ROLLED_BACK = "head-rolled-back", Critical, ByPerson,
-        "if the coordinators were not put back to an older state on purpose, compare what each of them answers (an \
-         operator.toml can name one alone); `strongroom finding clear` when it is explained";
-    /// One coordinator acknowledged a point to an agent, and another one said that it is not there. One of the two lies
-    /// or is broken. Unless a third one had it, the agent made the backup anew at the one that lacked it.
-    POINT_DISPUTED = "point-disputed", Critical, ByPerson,
-        "compare `strongroom backup list` of each coordinator (an operator.toml can name one alone), and see \
-         docs/operations/authority.md for one that is in the wrong hands; then `strongroom finding clear`";
-    /// An agent cannot open the points before with the keys that it has, and began anew with a full backup.
-    /// Older points open with a copy of the old KEK, or with the recovery key.
-    KEY_LINEAGE_BEGUN = "key-lineage-begun", Critical, ByPerson,
-        "if you have the old KEK (kek.key), keep it with the date; prove that the recovery key opens an older \
-         point (`strongroom key verify`), then `strongroom finding clear`";
-    /// The newest proved point of a cluster is older than two days, or than `stale_after_hours` of its
-    /// agent. Newer points may be there, and none of them is proved complete, or was made by reading every source.
-    POINTS_TOO_OLD = "points-too-old", Warning, ByItself,
-        "see why backups fail or are not proved: `strongroom backup list --cluster NAME` and the agent's log; a [backups] \
-         schedule proves an unchanged cluster, too";
-    /// After its first backup an agent makes none by itself: it has no schedule, and follows no cluster's
-    /// changes. Or it follows them, and has a source that only a schedule reads again.
-    BACKUPS_NOT_SCHEDULED = "backups-not-scheduled", Warning, ByItself,
-        "add [backups] with schedule = \"30 2 * * *\" to agent.toml and start the agent again; schedule = \"never\" where \
-         something else calls `strongroom backup now`";
-    /// A cluster's KEK was missing, and its agent made a new one. It opens every point from now
-    /// on, and older ones by way of the newest.
-    STORE_SECRET_CREATED = "store-secret-created", Warning, ByPerson,
-        "keep a copy of the KEK (kek.key) outside the cluster, then `strongroom finding clear`";
-    /// A cluster's KEK was cut short or damaged, and its agent made a new one. What was there is
-    /// kept as `kek.unusable.N`.
-    STORE_SECRET_REPLACED = "store-secret-replaced", Warning, ByPerson,
-        "keep a copy of the KEK (kek.key) outside the cluster, look at the disk that it was on, then \
+        "unless you restored the coordinators to an older state, query each one separately (list \
+         a single address in operator.toml) and compare the results. When you know the cause, run \
          `strongroom finding clear`";
-    /// Somebody else than its agent changed a cluster's KEK. The new one is used from now on.
+    /// One coordinator acknowledged a backup, but another did not have it. One of the two is faulty or
+    /// compromised. Unless a third coordinator confirmed the backup, the agent repeated it at the
+    /// coordinator that did not have it.
+    POINT_DISPUTED = "point-disputed", Critical, ByPerson,
+        "run `strongroom backup list` against each coordinator (list a single address in \
+         operator.toml) and compare the results. If one is compromised, see \
+         docs/operations/authority.md. Then run `strongroom finding clear`";
+    /// An agent cannot decrypt earlier backups with its keys, so it started a new lineage with a full
+    /// backup. To decrypt older backups, use a copy of the old cluster key or the recovery key.
+    KEY_LINEAGE_BEGUN = "key-lineage-begun", Critical, ByPerson,
+        "if you have the old cluster key (kek.key), keep it and note the date. Check that the \
+         recovery key decrypts an older backup with `strongroom key verify`, then run `strongroom \
+         finding clear`";
+    /// A cluster's latest complete backup is older than the agent's `stale_after_hours` (two days by
+    /// default). Newer backups may exist, but they are incomplete or did not read every source.
+    POINTS_TOO_OLD = "points-too-old", Warning, ByItself,
+        "check `strongroom backup list --cluster NAME` and the agent's log for failed or \
+         incomplete backups. If the cluster rarely changes, set a schedule in [backups]";
+    /// An agent has no schedule, so at least one source is backed up only once. Either the agent does not
+    /// watch a Kubernetes cluster, or it has a source that Kubernetes changes do not trigger.
+    BACKUPS_NOT_SCHEDULED = "backups-not-scheduled", Warning, ByItself,
+        "add [backups] with schedule = \"30 2 * * *\" to agent.toml and restart the agent. If an \
+         external scheduler runs `strongroom backup now`, set schedule = \"never\"";
+    /// A cluster key was missing, and the agent created a new one. The new key decrypts all new backups,
+    /// and older backups through the keys in the latest one.
+    STORE_SECRET_CREATED = "store-secret-created", Warning, ByPerson,
+        "store a copy of the cluster key (kek.key) outside the cluster, then run `strongroom \
+         finding clear`";
+    /// A cluster key was truncated or damaged, and the agent created a new one. The old file is kept as
+    /// `kek.unusable.N`.
+    STORE_SECRET_REPLACED = "store-secret-replaced", Warning, ByPerson,
+        "store a copy of the cluster key (kek.key) outside the cluster, check its disk for \
+         errors, then run `strongroom finding clear`";
+    /// A cluster key was changed outside the agent. The agent now uses the new key.
     STORE_SECRET_CHANGED = "store-secret-changed", Warning, ByPerson,
-        "if nobody here changed it, find out who did; keep a copy of the new one, then `strongroom finding clear`";
-    /// A cluster's `signing.key` was missing, and its agent took it out of the newest point again.
+        "if the change was unexpected, find out who made it. Store a copy of the new key, then \
+         run `strongroom finding clear`";
+    /// A cluster's `signing.key` was missing, and the agent recovered it from the latest backup.
     SIGNING_KEY_FOUND = "signing-key-found", Info, ByPerson,
-        "find out who removed it, then `strongroom finding clear`";
+        "find out who removed signing.key, then run `strongroom finding clear`";
 }

@@ -55,7 +55,7 @@ pub(crate) fn clear(kind: impl Into<String>, subject: impl Into<String>) -> v1::
 /// What is said when no backup succeeds, though the fleet and the sources answer. The reason may name what is
 /// backed up: the agent's log has it.
 pub(crate) fn failing(code: &str) -> v1::Finding {
-    let message = format!("no backup has succeeded for five minutes and more: {code}");
+    let message = format!("backups have been failing for at least five minutes: {code}");
     raise(&BACKUP_FAILING, "", message)
 }
 
@@ -63,9 +63,9 @@ pub(crate) fn failing(code: &str) -> v1::Finding {
 pub(crate) fn too_old(hours: u64, was_any: bool) -> v1::Finding {
     let hours = count(hours, "hour");
     let message = match was_any {
-        true => format!("the newest proved recovery point is older than {hours}"),
+        true => format!("the latest complete backup is older than {hours}"),
         false => {
-            format!("the agent has run for more than {hours} without any proved recovery point")
+            format!("the agent has run for more than {hours} without a complete backup")
         }
     };
     raise(&POINTS_TOO_OLD, "", message)

@@ -148,7 +148,7 @@ async fn keep_on(
                     told = findings.into_iter().map(|(key, found)| (key, Some(found))).collect();
                 }
                 Err(error) if error.code() == Code::StaleEpoch => return Err(error.into()),
-                Err(error) => tracing::warn!(%error, "findings could not be reported"),
+                Err(error) => tracing::warn!(%error, "cannot report findings"),
             }
         }
         told.extend(unsure);
@@ -213,7 +213,7 @@ async fn begin(
         };
         config.sources.iter().flat_map(of_source).collect()
     };
-    env.blocking("begin to watch", beginning).await.unwrap_or_default()
+    env.blocking("start watching", beginning).await.unwrap_or_default()
 }
 
 /// Waits for something that may take minutes. Meanwhile nothing is told, but who falls is seen to fall.

@@ -39,8 +39,8 @@ const SPOOL_DIRECTORY: &str = "spool";
 pub enum HomeError {
     /// There are keys already; they are never overwritten.
     #[error(
-        "{} already exists: it may be the only key to this cluster's backups; use another \
-         directory, or move it away yourself",
+        "{} already exists and may be the only key to this cluster's backups: use another \
+         directory, or move the file first",
         crate::shown::path(path)
     )]
     KeyExists {
@@ -49,7 +49,7 @@ pub enum HomeError {
     },
     /// A key file is not there.
     #[error(
-        "the key file {} is missing: restore it from your copy; `strongroom agent init` makes \
+        "the key file {} is missing: restore it from your copy; `strongroom agent init` creates \
          keys only for a new cluster",
         crate::shown::path(path)
     )]
@@ -68,7 +68,7 @@ pub enum HomeError {
     },
     /// Another agent works in this directory.
     #[error(
-        "another agent already works in {}: stop it, or give this one its own state_dir",
+        "another agent is already running in {}: stop it, or give this agent its own state_dir",
         crate::shown::path(path)
     )]
     Locked {
@@ -77,8 +77,7 @@ pub enum HomeError {
     },
     /// Others could put their keys in the place of ours.
     #[error(
-        "others may write into {}, where keys are kept: take that right away with chmod go-w, or \
-         use another directory",
+        "the key directory {} is writable by other users: run chmod go-w on it, or use another directory",
         crate::shown::path(path)
     )]
     Shared {
@@ -86,7 +85,7 @@ pub enum HomeError {
         path: PathBuf,
     },
     /// The Secret that holds the store secret cannot be read or written.
-    #[error("the KEK in the Secret {name}: {source}")]
+    #[error("cannot access the cluster key in Secret {name}: {source}")]
     StoreSecret {
         /// Namespace and name.
         name: String,
@@ -357,7 +356,7 @@ impl Home {
     /// When the lock file cannot be looked at.
     pub fn place(&self) -> Result<SessionId, HomeError> {
         let path = self.directory.join(LOCK_FILE);
-        let lock = self.lock.0.metadata().map_err(io("look at", &path))?;
+        let lock = self.lock.0.metadata().map_err(io("stat", &path))?;
         // Where the system does not tell of its start, each process is a place of its own.
         let boot = boot_id().unwrap_or_else(|| std::process::id().to_be_bytes().to_vec());
         let (device, file) = (lock.dev().to_be_bytes(), lock.ino().to_be_bytes());
@@ -526,7 +525,7 @@ fn make_own_directory(path: &Path) -> Result<(), HomeError> {
     match make_directory(path) {
         Err(HomeError::Shared { .. }) => {
             std::fs::set_permissions(path, Permissions::from_mode(0o700))
-                .map_err(io("take away the rights of others on", path))
+                .map_err(io("restrict the permissions of", path))
         }
         made => made,
     }
@@ -539,8 +538,8 @@ pub(crate) fn make_directory(path: &Path) -> Result<(), HomeError> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(io("make the directory", path))?;
-    let mode = std::fs::metadata(path).map_err(io("look at", path))?.permissions().mode();
+        .map_err(io("create the directory", path))?;
+    let mode = std::fs::metadata(path).map_err(io("stat", path))?.permissions().mode();
     if mode & 0o022 == 0 { Ok(()) } else { Err(HomeError::Shared { path: path.to_owned() }) }
 }
 

@@ -170,7 +170,7 @@ fn check_parts(store: &SharedStore, bundles: &[VerifiedBundle]) -> Result<(), Po
     for (id, kind) in parts.into_iter().filter_map(|(id, kind)| id.map(|id| (id, kind))) {
         let found = bundles.iter().find(|bundle| bundle.id == id);
         if found.is_none_or(|bundle| bundle.kind != kind.as_str()) {
-            return Err(PointError::Contradiction { what: "one of its own files is not listed" });
+            return Err(PointError::Contradiction { what: "one of its own bundles is not listed" });
         }
     }
     Ok(())
@@ -181,7 +181,7 @@ fn kind_word(kind: &str) -> &'static str {
         "config" => "a config bundle",
         "key" => "the key bundle",
         "manifest" => "a manifest",
-        "wraps" => "the wraps of the key bundle",
+        "wraps" => "the wrapped keys",
         _ => "a bundle",
     }
 }

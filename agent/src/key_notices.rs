@@ -66,24 +66,23 @@ impl Notice {
     pub(crate) fn finding(self) -> v1::Finding {
         let message = match self {
             Self::Created => {
-                "the KEK (kek.key) was missing: the agent made a new one, which opens every \
-                 point from now on"
+                "the cluster key (kek.key) was missing: the agent created a new key, which \
+                 decrypts all backups from now on"
             }
             Self::Replaced => {
-                "the KEK (kek.key) was too short or damaged: the agent made a new one, which \
-                 opens every point from now on; what was there is kept as kek.unusable"
+                "the cluster key (kek.key) was truncated or damaged: the agent created a new key, \
+                 which decrypts all backups from now on; the old file is kept as kek.unusable"
             }
             Self::ByHand => {
-                "the KEK (kek.key) was changed by somebody else than the agent: it is used from \
-                 now on"
+                "the cluster key (kek.key) was changed outside the agent: the agent now uses the new key"
             }
             Self::LineageBegun => {
-                "the agent cannot open the points before: their KEK is unknown to it; \
-                 it began a new lineage with a full backup; older points open \
-                 with a copy of the old KEK or with the recovery key only"
+                "the agent does not have the cluster key for earlier backups, so it started a new \
+                 lineage with a full backup; to decrypt older backups, use a copy of the old \
+                 cluster key or the recovery key"
             }
             Self::SigningKeyFound => {
-                "signing.key was missing: the agent took it out of the newest key bundle again"
+                "signing.key was missing: the agent recovered it from the latest key bundle"
             }
         };
         findings::raise(self.kind(), "", message)

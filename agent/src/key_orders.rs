@@ -25,7 +25,7 @@ pub(crate) async fn keep(service: &Local, every: Duration) -> BackupError {
             Ok(()) => {}
             // A newer agent of the cluster is active.
             Err(error) if error.code() == Code::StaleEpoch => return error,
-            Err(error) => tracing::debug!(%error, "what is wanted of the keys is asked again"),
+            Err(error) => tracing::debug!(%error, "cannot check for key change requests; retrying"),
         }
     }
 }

@@ -209,7 +209,7 @@ impl Local {
     fn admit(&self) -> Result<Asked, ApiError> {
         let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         if status.is_asked {
-            let words = "a backup that somebody asked for is running: try again when it is done";
+            let words = "another on-demand backup is running: try again when it finishes";
             return Err(ApiError::new(Code::Busy, words));
         }
         status.is_asked = true;
@@ -235,10 +235,10 @@ impl Local {
             }
             if begun.elapsed() > ENGINE_PATIENCE {
                 let why = self.client.trouble();
-                let why = why.map_or_else(|| "its log says more".to_owned(), |e| e.to_string());
+                let why = why.map_or_else(|| "see the agent's log".to_owned(), |e| e.to_string());
                 return Err(ApiError::new(
                     Code::Unavailable,
-                    format!("the agent is still opening its session with the fleet: {why}"),
+                    format!("the agent is still connecting to the coordinators: {why}"),
                 ));
             }
         }
@@ -367,7 +367,7 @@ impl LocalAgent for Local {
         });
         let end = stream::once(async move {
             end.await.unwrap_or_else(|_| {
-                Err(ApiError::new(Code::Internal, "the backup ended without a word").into())
+                Err(ApiError::new(Code::Internal, "the backup task ended without a result").into())
             })
         });
         Ok(Response::new(Box::pin(futures::StreamExt::chain(events, end))))
@@ -470,7 +470,8 @@ impl Progress for Teller {
 /// Why there is no local socket.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot listen on the local socket {}: {source}; `socket = \"/run/...\"` in agent.toml puts it elsewhere",
+    "cannot listen on the local socket {}: {source}; to use another path, set `socket = \
+     \"/run/...\"` in agent.toml",
     crate::shown::path(path)
 )]
 pub struct SocketError {

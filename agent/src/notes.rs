@@ -25,7 +25,8 @@ pub(crate) fn place(directory: &Path, name: &str, version: u32) -> PathBuf {
     tracing::warn!(
         file = name,
         found,
-        "of a newer strongroom: it stays, and this one takes notes beside it"
+        "state file was written by a newer strongroom version; leaving it unchanged and using a \
+         separate file"
     );
     path.with_extension(format!("v{version}.json"))
 }

@@ -26,7 +26,7 @@ const UNPROVED_PAUSE_MAX: Duration = Duration::from_secs(3600);
 pub(crate) fn follow_all(followers: &Followers, env: &Env, stop: &CancellationToken) {
     for (source, follower) in followers {
         let task = follower.clone().follow(source.clone(), env.clone(), stop.clone());
-        env.spawn.task("follow a source", task);
+        env.spawn.task("watch a source", task);
     }
 }
 

@@ -47,8 +47,7 @@ impl OwnDisk {
             *free_then = None;
         }
         free_then.map(|_| {
-            let message = "the disk of the agent's host is full: the last backup could not be sealed, and nothing of \
-                           it is kept";
+            let message = "the last backup failed and was discarded because the disk on the agent's host is full";
             findings::raise(&AGENT_DISK_FULL, "", message)
         })
     }

@@ -41,7 +41,8 @@ enum Reading {
 /// A text that is no pattern.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{glob:?} is not a pattern ({problem}): use *, **, ? and [a-z], and \\ before a literal one"
+    "invalid pattern {glob:?} ({problem}): use *, **, ? and [a-z] as wildcards, and escape a \
+     literal character with \\"
 )]
 pub struct PatternError {
     glob: String,
@@ -172,7 +173,7 @@ impl Patterns {
         let alias_globs = aliases.iter().map(|(number, glob)| (*number, glob));
         for (number, glob) in globs.iter().enumerate().chain(alias_globs) {
             let error = |problem: String| PatternError { glob: glob.clone(), problem };
-            let place = Place::of(glob).ok_or_else(|| error("it is empty".to_owned()))?;
+            let place = Place::of(glob).ok_or_else(|| error("the pattern is empty".to_owned()))?;
             for reading in [Reading::Name, Reading::Glob] {
                 if !counts(number, reading) || reading == Reading::Glob && !is_special(&place.text)
                 {

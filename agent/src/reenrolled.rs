@@ -32,7 +32,7 @@ pub(crate) async fn follow(
     loop {
         tokio::time::sleep(LOOK).await;
         let path = files.certificate.clone();
-        let found = env.blocking("look at the certificate", move || certificate_in(&path)).await;
+        let found = env.blocking("check the certificate", move || certificate_in(&path)).await;
         let found = found.ok().flatten().filter(|found| *found != tls.certificate());
         // The agent's own renewal, and others, write it a moment before its key.
         let is_settled = found.is_some() && found == new;
@@ -52,12 +52,12 @@ pub(crate) async fn follow(
                 tracing::info!(
                     event = "certificate_taken_over",
                     ends_ms,
-                    "a new certificate is used"
+                    "loaded a new certificate"
                 );
             }
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(code = %error.code(), %error, "a new certificate cannot be used yet");
+                tracing::warn!(code = %error.code(), %error, "cannot use the new certificate yet");
             }
         }
     }

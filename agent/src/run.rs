@@ -44,7 +44,7 @@ pub enum AgentError {
     #[error(transparent)]
     Socket(#[from] SocketError),
     /// Serving the local socket ended.
-    #[error("serving the local socket {} ended: {source}", crate::shown::path(path))]
+    #[error("the local socket {} stopped serving: {source}", crate::shown::path(path))]
     Serve {
         /// The socket.
         path: PathBuf,
@@ -60,10 +60,10 @@ pub enum AgentError {
         source: metrics_exporter_prometheus::BuildError,
     },
     /// Somebody enrolled it as the agent of another cluster of this name.
-    #[error("the agent has the certificate of a cluster that was registered anew: start it again")]
+    #[error("the agent's new certificate is for a re-registered cluster: restart the agent")]
     Registered,
     /// It may not go on.
-    #[error("the agent stops: {0}")]
+    #[error("the agent is stopping: {0}")]
     Fatal(#[source] BackupError),
 }
 
@@ -147,7 +147,7 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
     if let Some(backups) = &config.backups {
         let next = backups.schedule.told(env.clock.now());
         let within_seconds = backups.jitter_millis / 1000;
-        tracing::info!(next, within_seconds, "everything is backed up by schedule");
+        tracing::info!(next, within_seconds, "scheduled backups are enabled");
     }
     let serving = tonic::transport::Server::builder()
         .add_service(LocalAgentServer::new(service.clone()))
@@ -187,7 +187,7 @@ async fn open_home(
     env: &Env,
     shutdown: &CancellationToken,
 ) -> Result<Option<Home>, AgentError> {
-    let waits = Waits::new("KEK", env.clock.clone());
+    let waits = Waits::new("cluster key", env.clock.clone());
     let mut delays = pauses(SESSION_DELAY_MIN, SESSION_DELAY_MAX);
     loop {
         let secret = config.store_secret.as_ref();

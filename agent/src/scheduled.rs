@@ -122,16 +122,16 @@ fn wait_millis(backups: &BackupsConfig, delay: u64, now: LogTime) -> Option<u64>
 
 /// For which time the last backup was made. One that cannot be read costs a backup more.
 async fn read(env: &Env, file: PathBuf) -> Option<LogTime> {
-    let text = env.blocking("read scheduled", move || std::fs::read_to_string(file)).await;
+    let text = env.blocking("read schedule state", move || std::fs::read_to_string(file)).await;
     text.ok()?.ok()?.trim().parse().ok().map(LogTime::from_millis)
 }
 
 async fn write(env: &Env, file: PathBuf, time: LogTime) {
     let text = format!("{}\n", time.as_millis());
     let written =
-        env.blocking("note scheduled", move || home::replace(&file, text.as_bytes())).await;
+        env.blocking("save schedule state", move || home::replace(&file, text.as_bytes())).await;
     if let Ok(Err(error)) = written {
-        tracing::warn!(%error, "a scheduled backup was made and could not be noted");
+        tracing::warn!(%error, "cannot record that the scheduled backup completed");
     }
 }
 

@@ -216,7 +216,7 @@ impl SourceError {
 
     /// It was listed, and then did not answer any more.
     pub(crate) fn lost(source: &str) -> Self {
-        let words = format!("the source {source} does not answer any more");
+        let words = format!("the source {source} stopped responding");
         Self::new(source, Code::Unavailable, words)
     }
 

@@ -22,13 +22,13 @@ proto::metric_names! {
     METRICS;
     BACKUPS_TOTAL Counter "strongroom_agent_backups_total" "Backups, by result (committed, failed).";
     BACKUP_SECONDS Histogram "strongroom_agent_backup_seconds" "Duration of backups, by `member_cluster` and result (committed, failed).";
-    UPLOADED_BYTES_TOTAL Counter "strongroom_agent_uploaded_bytes_total" "Sealed bytes of committed points.";
-    GOOD_TIME Gauge "strongroom_agent_last_good_backup_timestamp_seconds" "When the last point was committed of which every source is proved, by `member_cluster`; 0 while the agent knows of none.";
-    GOOD_SECONDS Gauge "strongroom_agent_last_good_backup_duration_seconds" "How long that backup took; like the next three absent until this process has made one.";
-    GOOD_BYTES Gauge "strongroom_agent_last_good_backup_bytes" "Bytes of all items of that point, in clear.";
-    GOOD_ADDED Gauge "strongroom_agent_last_good_backup_added_bytes" "Sealed bytes that that point added.";
-    GOOD_ITEMS Gauge "strongroom_agent_last_good_backup_items" "Items of that point.";
-    AUTO_RESTORES_TOTAL Counter "strongroom_agent_auto_restores_total" "Restores of controllers that came back empty, by result (restored, failed).";
+    UPLOADED_BYTES_TOTAL Counter "strongroom_agent_uploaded_bytes_total" "Encrypted bytes in committed backups.";
+    GOOD_TIME Gauge "strongroom_agent_last_good_backup_timestamp_seconds" "Commit time of the last complete backup, by `member_cluster`; 0 if the agent knows of none.";
+    GOOD_SECONDS Gauge "strongroom_agent_last_good_backup_duration_seconds" "Duration of the last complete backup; absent until this process has made one.";
+    GOOD_BYTES Gauge "strongroom_agent_last_good_backup_bytes" "Plaintext size of all items in the last complete backup; absent until this process has made one.";
+    GOOD_ADDED Gauge "strongroom_agent_last_good_backup_added_bytes" "Encrypted bytes added by the last complete backup; absent until this process has made one.";
+    GOOD_ITEMS Gauge "strongroom_agent_last_good_backup_items" "Number of items in the last complete backup; absent until this process has made one.";
+    AUTO_RESTORES_TOTAL Counter "strongroom_agent_auto_restores_total" "Automatic restores of controllers that restarted empty, by result (restored, failed).";
 }
 
 /// The cluster's name. A process has one recorder, and so one agent that is told of.

@@ -121,7 +121,7 @@ impl Uploader {
             } else if !self.waits.are_on() {
                 tracing::info!(
                     bundle = %file.id(), %address, code = %error.code(), %error,
-                    "the upload broke and goes on at the next coordinator"
+                    "upload interrupted; resuming at the next coordinator"
                 );
             }
             // Another stream of this backup may have turned away from it already.
@@ -145,7 +145,7 @@ impl Uploader {
         let id = Bytes::copy_from_slice(file.id().as_bytes());
         let mut client = BackupClient::new(channel);
         let heard = |status| self.client.heard(status, address);
-        let silent = || ApiError::new(Code::DeadlineExceeded, "a coordinator went silent");
+        let silent = || ApiError::new(Code::DeadlineExceeded, "a coordinator stopped responding");
         let bytes = file.sealed.bytes;
         let offset = match known {
             Some(offset) => offset,

@@ -79,7 +79,7 @@ impl Waits {
         if let Some(seconds) = self.news(code) {
             tracing::warn!(
                 what = &*self.what, %code, %error, seconds, help = help(code),
-                "the agent waits, and goes on by itself"
+                "operation failed; retrying automatically"
             );
         }
     }
@@ -94,7 +94,7 @@ impl Waits {
         let wait = self.now.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(wait) = wait {
             let seconds = self.clock.elapsed_millis().saturating_sub(wait.since_ms) / 1000;
-            tracing::info!(what = &*self.what, seconds, "the agent has waited, and goes on");
+            tracing::info!(what = &*self.what, seconds, "recovered after retrying");
         }
     }
 }
@@ -103,16 +103,19 @@ impl Waits {
 const fn help(code: Code) -> &'static str {
     match code {
         Code::Unauthenticated => {
-            "if clocks are right, let it in anew: `strongroom cluster enroll NAME --again` makes a \
-             token, `strongroom agent enroll TOKEN --dir DIR` uses it, and this agent takes the new \
-             certificate over"
+            "check the clocks. If they are correct, re-enroll the agent: create a token with \
+             `strongroom cluster enroll NAME --again`, then run `strongroom agent enroll TOKEN \
+             --dir DIR`. The running agent loads the new certificate"
         }
         Code::ClusterNotFound => {
-            "stop this agent if its cluster was deleted for good; else `strongroom cluster enroll NAME` \
-             makes a token for it, and `strongroom agent enroll TOKEN --dir DIR` uses it"
+            "if the cluster was deleted permanently, stop this agent. Otherwise, create a token \
+             with `strongroom cluster enroll NAME`, then run `strongroom agent enroll TOKEN --dir \
+             DIR`"
         }
-        Code::WrongFleet => "look whether `coordinators` in its config names those of its fleet",
-        Code::WrongKey => "compare the keys' fingerprints before anything else is done",
+        Code::WrongFleet => {
+            "check that `coordinators` in agent.toml lists the coordinators of this agent's fleet"
+        }
+        Code::WrongKey => "compare the key fingerprints before you change anything",
         _ => "",
     }
 }

@@ -32,7 +32,7 @@ async fn agent_without_a_schedule_backs_up_each_source_once_and_says_that_no_mor
     let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &first, &tables).await;
     until_so("a point that nobody asked for", async || points(&agent).await.len() == 1).await;
     until_so("a finding says so", async || has_finding(&agent, KIND).await).await;
-    assert!(agent.log().tail().contains("none comes due"), "{}", agent.log().tail());
+    assert!(agent.log().tail().contains("no backups will run"), "{}", agent.log().tail());
 
     // A source that is new is not left out until somebody asks; and what is scheduled is no finding.
     agent.kill();
@@ -103,7 +103,7 @@ async fn agent_tells_that_a_source_is_empty_and_holds_its_last_full_point() {
     let findings = agent.findings().await;
     assert_eq!((&findings[0]["kind"], &findings[0]["subject"]), (&KIND.into(), &"conf".into()));
     let message = findings[0]["message"].as_str().expect("words");
-    let expected = format!("it had 2 items and has 0 now; last full point: {full}");
+    let expected = format!("the source had 2 items and now has 0; last full point: {full}");
     assert_eq!(message, expected);
     assert!(!findings.to_string().contains("secret-plan"), "invariant K1");
     assert_eq!(findings[0]["held_points"], serde_json::json!([full]));

@@ -388,7 +388,8 @@ async fn bucket_that_refuses_is_waited_for_with_pauses_and_few_lines() {
     let now = Cli::finish(agent.cli.command_for_people(&["backup", "now", "--config", &config]));
     let outage = async {
         let lines = || agent.log().text().lines().count();
-        until("the agent says so", async || agent.log().text().contains(WAITS).then_some(())).await;
+        let is_logged = || agent.log().text().contains("operation failed; retrying automatically");
+        until("the agent logs the retry", async || is_logged().then_some(())).await;
         let (told, asked) = (lines(), s3.rules().asked.len());
         // Time itself is what is measured: without pauses there were some hundred tries in it.
         tokio::time::sleep(Duration::from_secs(3)).await;

@@ -230,7 +230,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
         // It may end over it, or ask again: what counts is that it says so, and adds nothing.
         until_so(&format!("the agent notices {what}"), async || {
             let said = std::fs::read_to_string(&file).unwrap_or_default();
-            said.contains("\"code\":\"") || said.contains("is not what it acknowledged")
+            said.contains("\"code\":\"") || said.contains("is not the one they acknowledged")
         })
         .await;
         process.kill();
@@ -248,7 +248,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     let log = agent.directory().join("log.json");
     until_so("the agent noticed that its newest point is gone", async || {
         let said = std::fs::read_to_string(&log);
-        said.is_ok_and(|said| said.contains("is not what it acknowledged"))
+        said.is_ok_and(|said| said.contains("is not the one they acknowledged"))
     })
     .await;
     // With an honest one it goes on, and what it noticed is for people to read.
@@ -342,6 +342,6 @@ async fn invariant_k3_a_second_opinion_that_is_false_or_not_to_be_had_stops_no_b
         told
     })
     .await;
-    assert!(told.contains(&format!("at {} said", liar.address())), "{told}");
-    assert!(told.ends_with("a third one has it"), "{told}");
+    assert!(told.contains(&format!("at {} did not have it", liar.address())), "{told}");
+    assert!(told.ends_with("a third coordinator confirmed it"), "{told}");
 }

@@ -303,7 +303,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     })
     .await;
     assert_eq!(refused.error().0, "PERMISSION_DENIED", "{}", refused.stderr);
-    assert!(refused.error().1.contains("may not get namespaces"), "{}", refused.stderr);
+    assert!(refused.error().1.contains("no permission to get namespaces"), "{}", refused.stderr);
 
     let rights = async |agent: &Agent| {
         let arguments = ["agent", "rbac", "--config", &config, "--kubeconfig", &admin];
@@ -339,7 +339,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
         std::fs::read_to_string(agent.directory().join("skipped.txt")).ok()
     })
     .await;
-    assert!(skipped.contains("the account may not list secrets"), "{skipped}");
+    assert!(skipped.contains("no permission to list secrets"), "{skipped}");
     assert!(!skipped.contains("configmaps"), "{skipped}");
     // What cannot be asked for was not deleted: it is as the last point has it.
     let holds = async |path: &str| items(&agent).await.iter().any(|(known, _)| known == path);
@@ -365,7 +365,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     agent.start().await;
     tests::wait::until("the missing right is noticed", async || {
         let skipped = std::fs::read_to_string(agent.directory().join("skipped.txt")).ok()?;
-        skipped.contains("the account may not watch configmaps").then_some(())
+        skipped.contains("no permission to watch configmaps").then_some(())
     })
     .await;
     // It may be listed all the same, and is.

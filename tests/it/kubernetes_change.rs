@@ -136,7 +136,7 @@ async fn kubernetes_a_kind_that_the_server_does_not_name_yet_is_waited_for() {
     hide(1000);
     assert_eq!(agent.backup().await, 2);
     assert!(listed().await.contains("unproved"));
-    assert!(agent.log().text().contains("the server does not serve it"));
+    assert!(agent.log().text().contains("server does not serve it"));
 }
 
 /// There are kinds that a server lists and lets nobody watch: they are in the points, are not listed all the

@@ -127,7 +127,7 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
         assert_eq!(rule["data"]["deny"], "all");
     }
     assert_eq!(server.get(&format!("{SECRETS}/store")).await["data"]["key"], "b2xk");
-    assert!(told.contains("restored 4 from point"), "{told}");
+    assert!(told.contains("restored 4 from backup"), "{told}");
     let lease = server.get(&path).await;
     assert!(lease["spec"]["holderIdentity"].as_str().unwrap_or_default().is_empty(), "{lease}");
 
@@ -425,7 +425,7 @@ async fn kubernetes_an_agent_on_an_empty_volume_restores_what_fell_and_not_what_
         found(&agent, "controller-in-doubt").await
     })
     .await;
-    assert!(told.contains("holds its objects, and newer ones do not"), "{told}");
+    assert!(told.contains("but not in newer backups"), "{told}");
     // There is no point that it would restore from.
     let notes = agent.directory().join("controllers.json");
     let noted = until("it takes notes", async || {

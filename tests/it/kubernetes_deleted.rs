@@ -86,7 +86,7 @@ async fn kubernetes_what_was_being_deleted_stays_deleted_until_it_is_asked_for()
         let refused = restore(&agent, &server, chosen).await;
         let (code, message) = refused.error();
         assert_eq!((refused.exit, &*code), (5, "NOTHING_MATCHES"), "{chosen:?}: {message}");
-        assert!(message.contains("being deleted when"), "{message}");
+        assert!(message.contains("being deleted at the time"), "{message}");
     }
 
     // Asked for, it comes back.

@@ -728,7 +728,7 @@ async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
         ("core/ConfigMap/shop/child", "created", ""),
         ("core/ConfigMap/shop/denied", "failed", "not for this cluster"),
         ("core/ConfigMap/shop/fixed", "failed", "--on-conflict recreate"),
-        ("core/Namespace/stuck", "failed", "let that end, then restore again (metrics is stale)"),
+        ("core/Namespace/stuck", "failed", "then restore again (metrics is stale)"),
         ("core/ConfigMap/stuck/inside", "failed", "being terminated"),
     ] {
         assert_eq!(outcome(&report, path), expected, "{path}: {}", note(&report, path));

@@ -117,7 +117,7 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     assert!(done.error().1.contains("kubernetes: 1 unreadable"), "{}", done.stderr);
     let skipped = std::fs::read_to_string(agent.directory().join("skipped.txt")).expect("a list");
-    assert!(skipped.contains("batch/CronJob (the server says that it serves"), "{skipped}");
+    assert!(skipped.contains("batch/CronJob (the API server advertises"), "{skipped}");
     assert!(proof(&agent).await.contains("unproved"));
 
     // A kind that a webhook converts is read as it is stored, whether that runs or not; where objects are stored in two versions, it
@@ -240,7 +240,7 @@ async fn kubernetes_a_kind_that_vanishes_while_it_is_read_is_named_and_the_rest_
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     assert!(done.error().1.contains("kubernetes: 1 vanished with their kind"), "{}", done.stderr);
     let lines = skipped().expect("a list");
-    assert!(lines.contains("example.com/Boat (its definition was deleted while"), "{lines}");
+    assert!(lines.contains("example.com/Boat (its CRD and objects were deleted"), "{lines}");
     assert_eq!(lines.lines().count(), 1, "{lines}");
     assert!(proof(&agent).await.contains("unproved"));
     assert!(holds(&agent, "core/ConfigMap/shop/fine").await);
@@ -462,7 +462,7 @@ async fn kubernetes_what_a_server_refuses_is_named_and_the_rest_is_restored() {
     proxy.add(&["GET", "/configmaps/whale-"], usize::MAX, Fault::Refuse(401, refused));
     let before = newest(&agent).await;
     let done = agent.try_backup().await;
-    assert!(done.error().1.contains("does not answer any more"), "{}", done.stderr);
+    assert!(done.error().1.contains("stopped responding"), "{}", done.stderr);
     assert_eq!(proxy.seen(&["GET", "/configmaps/whale-"]).len(), 1);
     assert_eq!(newest(&agent).await, before);
 }
@@ -503,7 +503,7 @@ async fn kubernetes_a_restore_reports_what_cannot_be_read_and_what_is_not_equal_
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let report = done.json();
     for (path, expected, words) in [
-        ("core/ServiceAccount/shop/robot", "failed", "may not get serviceaccounts"),
+        ("core/ServiceAccount/shop/robot", "failed", "no permission to get serviceaccounts"),
         ("core/Secret/shop/db", "not-compared", "it was written, and cannot be read now"),
         ("core/ConfigMap/shop/app", "not-equal", "it differs in data.k"),
     ] {

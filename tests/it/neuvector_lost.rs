@@ -205,10 +205,10 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
     })
     .await;
     assert!(
-        told["message"].as_str().is_some_and(|words| words.contains("found it equal")),
+        told["message"].as_str().is_some_and(|words| words.contains("verified that it matches")),
         "{told}"
     );
-    assert!(told["message"].to_string().contains(&format!("point {point}")), "{told}");
+    assert!(told["message"].to_string().contains(&format!("backup {point}")), "{told}");
     assert_eq!(state(&neuvector).await, then);
     assert_eq!((neuvector.keys().await, neuvector.starts()), (keys, 4));
     assert_eq!(port_of(&neuvector, "edge").await, "tcp/80");

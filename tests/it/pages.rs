@@ -24,7 +24,7 @@ async fn known(file: &str, directory: &Path, text: &str) -> BTreeSet<String> {
     let (code, message) = Cli::alone().run(&arguments).await.error();
     assert_eq!(code, "INVALID_CONFIG", "{text}: {message}");
     let (_, list) = message.split_once("nobody_knows").expect("it names the key");
-    let (_, list) = ["known here are ", "expected "]
+    let (_, list) = ["valid keys are ", "expected "]
         .iter()
         .find_map(|before| list.split_once(before))
         .unwrap_or_else(|| panic!("{text}: {message}"));

@@ -318,7 +318,7 @@ async fn bad_input_no_space_under_an_agent_is_a_finding_until_there_is_room() {
         tmpfs.fill("ballast");
         change(seed);
         let refused = agent.try_backup().await;
-        refused.assert_refused("a full disk", Code::NoSpace, &["the disk of this host is full"]);
+        refused.assert_refused("a full disk", Code::NoSpace, &["the agent's state_dir is full"]);
         until_so("the fleet hears of it", is_told).await;
         std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
         if point == 3 {

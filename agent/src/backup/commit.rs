@@ -58,7 +58,7 @@ impl Run<'_> {
                 Err(BackupError::Api(error))
                     if matches!(error.code(), Code::UploadFirst | Code::LevelTooLow) =>
                 {
-                    tracing::debug!(%error, "the point is uploaded before its commit");
+                    tracing::debug!(%error, "uploading the backup separately before committing it");
                 }
                 done => return Ok((made, done?)),
             }
@@ -121,7 +121,7 @@ impl Run<'_> {
         let response = self
             .engine
             .client
-            .call("opening the upload", |channel| {
+            .call("starting the upload", |channel| {
                 let request = request.clone();
                 async move { BackupClient::new(channel).open_upload(request).await }
             })
@@ -142,7 +142,7 @@ impl Run<'_> {
             let renewed = self
                 .engine
                 .client
-                .call("renewing the upload", |channel| {
+                .call("renewing the upload lease", |channel| {
                     let request = request.clone();
                     async move { BackupClient::new(channel).renew_upload(request).await }
                 })
@@ -151,7 +151,7 @@ impl Run<'_> {
                 Ok(_) => {}
                 // Whether it matters shows when the next one is due, or at the commit.
                 Err(error) if error.is_retryable() => {
-                    tracing::warn!(%error, "the upload's lease could not be renewed");
+                    tracing::warn!(%error, "cannot renew the upload lease");
                 }
                 Err(error) => return error.into(),
             }
@@ -265,7 +265,7 @@ impl Run<'_> {
         let (response, by) = self
             .engine
             .client
-            .call_any("committing the point", |channel| {
+            .call_any("committing the backup", |channel| {
                 let request = request.clone();
                 async move { BackupClient::new(channel).commit_point(request).await }
             })
@@ -274,9 +274,9 @@ impl Run<'_> {
         self.session.hear_level(response.level);
         self.engine.note_wanted(response.key_orders, response.recovery_generation);
         self.engine.client.hear(response.coordinators).await;
-        let point = response.point.ok_or(BackupError::Answer("the committed point"))?;
+        let point = response.point.ok_or(BackupError::Answer("committed backup"))?;
         if point.sequence != sequence.get() {
-            return Err(BackupError::Answer("the point that was committed"));
+            return Err(BackupError::Answer("sequence number for the committed backup"));
         }
         Ok(point)
     }
@@ -291,13 +291,13 @@ impl Run<'_> {
         let ended = self
             .engine
             .client
-            .call("ending the upload", |channel| {
+            .call("releasing the upload lease", |channel| {
                 let request = request.clone();
                 async move { BackupClient::new(channel).end_upload(request).await }
             })
             .await;
         if let Err(error) = ended {
-            tracing::debug!(%error, "the upload's lease could not be ended");
+            tracing::debug!(%error, "cannot release the upload lease");
         }
     }
 
@@ -371,7 +371,7 @@ impl Run<'_> {
         let home = self.engine.home.clone();
         let keep = move || {
             if let Err(error) = keep_files(&home, &sent, &kept) {
-                tracing::warn!(%error, "sealed files could not be kept: they will be fetched");
+                tracing::warn!(%error, "cannot cache the encrypted bundles; they will be downloaded when needed");
             }
             remember();
         };
@@ -396,7 +396,7 @@ impl Run<'_> {
         let hints = self.engine.hints.clone();
         move || {
             if let Err(error) = hints.note(since, manifest, notes) {
-                tracing::warn!(%error, "the cache could not be written");
+                tracing::warn!(%error, "cannot write the cache");
             }
         }
     }

@@ -51,11 +51,11 @@ impl FullReason {
     /// For logs.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
-            Self::First => "the first one",
-            Self::Asked => "asked for",
-            Self::Changed => "a quarter changed",
-            Self::Old => "64 points since the last full one",
-            Self::Bundles => "too many bundles needed",
+            Self::First => "first backup",
+            Self::Asked => "requested",
+            Self::Changed => "at least 25% changed",
+            Self::Old => "64 backups since the last full manifest",
+            Self::Bundles => "too many bundles referenced",
         }
     }
 }

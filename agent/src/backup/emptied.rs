@@ -331,9 +331,9 @@ impl Watch {
         let names = gone.iter().map(|path| Part::Top(path.clone()).shown()).collect::<Vec<_>>();
         match held {
             _ if *part == Part::Cluster => {
-                tracing::warn!(source, point, "it is another cluster than before");
+                tracing::warn!(source, point, "source now points to a different cluster");
             }
-            0 => tracing::warn!(source, point, "it has nothing to back up"),
+            0 => tracing::warn!(source, point, "source has nothing to back up"),
             _ if gone.is_empty() => {
                 tracing::warn!(
                     source,
@@ -341,10 +341,17 @@ impl Watch {
                     held,
                     left,
                     point,
-                    "most of it is gone"
+                    "source lost most of its content"
                 );
             }
-            _ => tracing::warn!(source, ?names, held, left, point, "these are gone, or emptied"),
+            _ => tracing::warn!(
+                source,
+                ?names,
+                held,
+                left,
+                point,
+                "parts of the source were deleted or emptied"
+            ),
         }
         gone.extend(before.into_iter().filter(|l| l.part == *part).flat_map(|loss| loss.gone));
         let (source, part) = (source.clone(), part.clone());
@@ -404,9 +411,11 @@ fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
     let points: Vec<String> = points.iter().rev().take(POINTS_MAX).map(u64::to_string).collect();
     let (points, held) = (points.join(", "), losses.iter().map(|loss| loss.held).sum::<u64>());
     let left: u64 = losses.iter().map(|loss| loss.left).sum();
+    // Coordinators parse the backup numbers after "last full point: ", "last point with that: " and
+    // "last point of the first one: ". Do not reword these phrases.
     let message = match &first.part {
         Part::Top(_) => format!(
-            "{} there and empty; {} held {}; last full point: {points}; the agent's log names them",
+            "{} now empty; {} had {}; last full point: {points}; see the agent's log for names",
             match losses.len() {
                 1 => "1 directory or namespace is".to_owned(),
                 several => format!("{several} directories or namespaces are"),
@@ -415,27 +424,35 @@ fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
             count(held, "item")
         ),
         Part::Keys => {
-            format!("it had {} and has {left} now; last full point: {points}", count(held, "key"))
+            format!(
+                "the source had {} and now has {left}; last full point: {points}",
+                count(held, "key")
+            )
         }
         Part::Bytes => format!(
-            "large files are there and have next to nothing in them: it had {held} bytes and has {left} now; \
-             last full point: {points}; the agent's log names them"
+            "large files are now almost empty: the source had {held} bytes and now has {left}; \
+             last full point: {points}; see the agent's log for names"
         ),
         Part::Dropped => format!(
-            "agent.toml has no source of this name any more; it had {}; last point with that: {points}",
+            "the source was removed from agent.toml; it had {}; last point with that: {points}",
             count(held, "item")
         ),
         Part::Cluster => {
-            format!("it is another cluster than before; last point of the first one: {points}")
+            format!(
+                "the source now points to a different cluster; last point of the first one: {points}"
+            )
         }
-        Part::Whole if held == 0 => format!("it has nothing to back up, since point {points}"),
+        Part::Whole if held == 0 => format!("the source has been empty since backup {points}"),
         Part::Whole if left > 0 && !first.gone.is_empty() => format!(
-            "nothing is left of the {} that it had, and it has {} now; last full point: {points}",
+            "the source lost all of its {} and now has {}; last full point: {points}",
             count(held, "item"),
-            count(left, "other")
+            count(left, "new item")
         ),
         Part::Whole => {
-            format!("it had {} and has {left} now; last full point: {points}", count(held, "item"))
+            format!(
+                "the source had {} and now has {left}; last full point: {points}",
+                count(held, "item")
+            )
         }
     };
     let to_hold = losses.iter().filter(|loss| loss.held > 0).map(|loss| loss.point);
@@ -461,7 +478,7 @@ impl Engine {
     pub(super) async fn tell_losses(&mut self) {
         self.keep_losses().await;
         if let Err(error) = self.try_tell_losses().await {
-            tracing::warn!(%error, "that a source was emptied could not be reported");
+            tracing::warn!(%error, "cannot report an emptied source");
         }
         self.keep_losses().await;
     }
@@ -473,10 +490,10 @@ impl Engine {
         let (path, notes) = (self.emptied.path.clone(), self.emptied.notes.clone());
         let bytes = serde_json::to_vec(&notes).unwrap_or_default();
         let writing = move || home::replace(&path, &bytes);
-        match self.env.blocking("note what sources hold", writing).await {
+        match self.env.blocking("save source item counts", writing).await {
             Ok(Ok(())) => self.emptied.written = notes,
-            Ok(Err(error)) => tracing::warn!(%error, "what sources hold could not be noted"),
-            Err(error) => tracing::warn!(%error, "what sources hold could not be noted"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot save source item counts"),
+            Err(error) => tracing::warn!(%error, "cannot save source item counts"),
         }
     }
 
@@ -552,7 +569,7 @@ impl Engine {
             ..v1::ReportFindingsRequest::default()
         };
         self.client
-            .call("asking which findings stand", |channel| {
+            .call("listing open findings", |channel| {
                 let request = request.clone();
                 async move { BackupClient::new(channel).report_findings(request).await }
             })

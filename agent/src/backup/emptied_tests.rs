@@ -106,31 +106,33 @@ fn emptied_sources_and_parts_are_told_and_are_over_when_the_content_is_back() {
     let empty_shop = [&others[..], &SHOP[5..]].concat();
     let say = |text: &str| vec![text.to_owned()];
     for (points, expected) in [
-        (vec![vec!["x", "y"], vec![]], say("it had 2 items and has 0 now; last full point: 1")),
+        (
+            vec![vec!["x", "y"], vec![]],
+            say("the source had 2 items and now has 0; last full point: 1"),
+        ),
         (vec![vec!["x", "y"], vec![], vec!["x", "y"]], vec![]),
         (vec![vec!["x", "y"], vec!["x"]], vec![]),
         (
             vec![both.clone(), vec!["a/", "b/", "a/0"]],
-            say("it had 18 items and has 1 now; last full point: 1"),
+            say("the source had 18 items and now has 1; last full point: 1"),
         ),
         // A volume below the source's root, or a namespace: there, and empty.
         (
             vec![both.clone(), one],
-            say(
-                "1 directory or namespace is there and empty; it held 9 items; last full point: 1; \
-                 the agent's log names them",
-            ),
+            say("1 directory or namespace is now empty; it had 9 items; last full point: 1; \
+                 see the agent's log for names"),
         ),
         (
             vec![cluster.clone(), empty_shop.clone()],
-            say(
-                "1 directory or namespace is there and empty; it held 5 items; last full point: 1; \
-                 the agent's log names them",
-            ),
+            say("1 directory or namespace is now empty; it had 5 items; last full point: 1; \
+                 see the agent's log for names"),
         ),
         // Somebody deleted it, and meant it.
         (vec![cluster.clone(), empty_shop, others.clone()], vec![]),
-        (vec![cluster, SHOP.to_vec()], say("it had 26 items and has 6 now; last full point: 1")),
+        (
+            vec![cluster, SHOP.to_vec()],
+            say("the source had 26 items and now has 6; last full point: 1"),
+        ),
     ] {
         let messages: Vec<String> = told(&points).into_iter().map(|(_, message)| message).collect();
         assert_eq!(messages, expected, "{points:?}");
@@ -231,10 +233,9 @@ fn emptied_is_what_has_nothing_of_its_own_however_little_that_was() {
         assert_eq!(kinds, expected, "{points:?}");
     }
     let [(_, message)] = &told(&[mounted.clone(), emptied])[..] else { panic!("one") };
-    assert!(message.starts_with("1 directory or namespace is there and empty; it held 9 items"));
+    assert!(message.starts_with("1 directory or namespace is now empty; it had 9 items"));
     let [(_, message)] = &told(&[vault, vec!["README"]])[..] else { panic!("one") };
-    let expected =
-        "nothing is left of the 4 items that it had, and it has 1 other now; last full point: 1";
+    let expected = "the source lost all of its 4 items and now has 1 new item; last full point: 1";
     assert_eq!(message, expected);
 }
 
@@ -273,7 +274,7 @@ fn emptied_is_said_of_a_source_that_the_config_lost_until_it_is_back() {
     };
     let told = |name: &str, held: &str, point: usize| {
         let message = format!(
-            "agent.toml has no source of this name any more; it had {held}; last point with that: {point}"
+            "the source was removed from agent.toml; it had {held}; last point with that: {point}"
         );
         vec![("source-dropped".to_owned(), name.to_owned(), message)]
     };

@@ -348,7 +348,7 @@ impl Engine {
                 code = %Code::Rollback,
                 acknowledged = seen.sequence.get(),
                 offered = offered.get(),
-                "the fleet's newest point of this cluster is not what it acknowledged"
+                "the latest backup that the coordinators report is not the one they acknowledged"
             );
             self.rolled_back = Some(RolledBack { acknowledged: seen.sequence, offered });
         }
@@ -412,7 +412,7 @@ impl Engine {
         };
         let asked = self
             .client
-            .call("asking for the newest point", |channel| {
+            .call("fetching the latest backup", |channel| {
                 let request = request.clone();
                 async move { CatalogClient::new(channel).get_point(request).await }
             })
@@ -436,7 +436,7 @@ impl Engine {
         let info = PointInfo::from_wire(session.fleet, point.clone())?;
         let mut previous = self.shelf(session).open(Head::from_wire(point)?).await?;
         info.check_manifest(previous.current.sequence, &self.home.signing_key().public())
-            .map_err(opening("the last point"))?;
+            .map_err(opening("cannot verify the previous backup"))?;
         let (hints, current) = (self.hints.clone(), previous.current.clone());
         let key = previous.head.manifest;
         let loaded =
@@ -445,14 +445,14 @@ impl Engine {
         let is_short = !previous.needs.is_subset(&listed);
         if is_short {
             tracing::warn!(
-                "the last point does not list all that it needs: everything is sealed anew"
+                "the previous backup does not list all bundles that it needs; encrypting all data again"
             );
         }
         previous.is_absent = point.absent_bundles > 0 || is_short;
         // What follows is told as a change of what the fleet has.
         previous.needs = listed;
         previous.hints = loaded.unwrap_or_else(|error| {
-            tracing::warn!(%error, "the cache is of no use: everything will be read again");
+            tracing::warn!(%error, "cannot use the cache; reading all data again");
             vec![None; previous.current.items.len()]
         });
         Ok(previous)
@@ -462,7 +462,7 @@ impl Engine {
         &mut self,
         response: &v1::OpenAgentSessionResponse,
     ) -> Result<Session, BackupError> {
-        let cluster = response.cluster.as_ref().ok_or(BackupError::Answer("the cluster"))?;
+        let cluster = response.cluster.as_ref().ok_or(BackupError::Answer("cluster"))?;
         if cluster.name != self.config.cluster {
             return Err(BackupError::OtherCluster {
                 expected: self.config.cluster.clone(),
@@ -471,7 +471,7 @@ impl Engine {
         }
         let ours = self.home.signing_key().public();
         let signer = SigningPublicKey::from_slice(&cluster.signing_key)
-            .map_err(|_| BackupError::Answer("the signing key"))?;
+            .map_err(|_| BackupError::Answer("signing key"))?;
         if signer == ours {
             if self.home.signing_key_is_new() {
                 // Told before a crash.
@@ -482,7 +482,7 @@ impl Engine {
             return Err(BackupError::OtherSigningKey { registered, ours });
         }
         let half = |bytes: &[u8]| {
-            <[u8; 32]>::try_from(bytes).map_err(|_| BackupError::Answer("the recovery key"))
+            <[u8; 32]>::try_from(bytes).map_err(|_| BackupError::Answer("recovery key"))
         };
         let found = RecoveryPublic {
             hpke: half(&response.recovery_hpke)?,
@@ -492,8 +492,8 @@ impl Engine {
         let fleet = FleetId::from_slice(&response.fleet_id);
         let id = ClusterId::from_slice(&cluster.cluster_id);
         let session = Session {
-            fleet: fleet.map_err(|_| BackupError::Answer("the fleet's id"))?,
-            cluster: id.map_err(|_| BackupError::Answer("the cluster's id"))?,
+            fleet: fleet.map_err(|_| BackupError::Answer("fleet ID"))?,
+            cluster: id.map_err(|_| BackupError::Answer("cluster ID"))?,
             lineage: cluster.lineage,
             signer,
             blind: None,
@@ -539,7 +539,9 @@ impl Engine {
                 .await
             {
                 Ok(whole) => point = whole,
-                Err(error) => tracing::warn!(%error, "what was renamed waits for the next backup"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot back up renamed items; retrying with the next backup")
+                }
             }
         }
         // An acknowledgement may tell what operators want of the keys: it is done at once.
@@ -550,7 +552,9 @@ impl Engine {
                 .await
             {
                 Ok(with_keys) => point = with_keys,
-                Err(error) => tracing::warn!(%error, "what is wanted of the keys waits"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot apply the requested key change; retrying later")
+                }
             }
         }
         if self.owes_wraps {
@@ -608,7 +612,7 @@ impl Engine {
             // The fleet was restored from a snapshot and does not know this session: no newer agent
             // took its place, so this one goes on with a new one.
             Err(error) if error.code() == Code::SessionExpired => {
-                tracing::warn!(%error, "the fleet forgot this agent's session: it opens a new one");
+                tracing::warn!(%error, "the agent's session expired; opening a new session");
                 self.session = None;
                 self.synced = false;
                 self.client.new_session();
@@ -616,19 +620,19 @@ impl Engine {
             }
             // The backup took longer than a lease lasts without a word, or a clock was set.
             Err(error) if error.code() == Code::LeaseGone => {
-                tracing::warn!(%error, "the upload is begun anew");
+                tracing::warn!(%error, "restarting the upload");
                 self.run_once(request, progress).await
             }
             // It is looked at again, and what is there now is used.
             Err(error @ BackupError::KekChanged) => {
-                tracing::warn!(%error, "the backup is made once more");
+                tracing::warn!(%error, "retrying the backup");
                 self.run_once(request, progress).await
             }
             // The fleet stands elsewhere than this agent thought: after it lost coordinators, or when
             // an acknowledgement did not arrive. It asks, and goes on from there.
             // Coordinators that were rolled back may not have the previous backup at all.
             Err(error) if matches!(error.code(), Code::StaleHead | Code::PointNotFound) => {
-                tracing::warn!(%error, "the agent asks where the fleet stands");
+                tracing::warn!(%error, "resynchronizing with the coordinators and retrying the backup");
                 self.run_once(request, progress).await
             }
             Err(error @ BackupError::Denied { .. }) => Err(error),
@@ -734,8 +738,8 @@ impl Engine {
         let (ended, kept) = oneshot::channel();
         self.keeping = Some(kept);
         let keeping = async move {
-            if let Err(error) = env.blocking("keep what was sent", keep).await {
-                tracing::warn!(%error, "the next backup fetches and reads more than it needs to");
+            if let Err(error) = env.blocking("cache uploaded bundles", keep).await {
+                tracing::warn!(%error, "cannot update the cache; the next backup will download and read more data");
             }
             let clearing = move || {
                 clear(&spool);
@@ -743,7 +747,7 @@ impl Engine {
                 drop(home);
             };
             if let Err(error) = env.blocking("clear the spool", clearing).await {
-                tracing::warn!(%error, "the spool could not be cleared");
+                tracing::warn!(%error, "cannot clear the spool");
             }
             let _ = ended.send(());
         };
@@ -777,6 +781,6 @@ fn clear(spool: &Path) {
     if let Err(error) = cleared
         && error.kind() != ErrorKind::NotFound
     {
-        tracing::warn!(%error, "the spool could not be cleared");
+        tracing::warn!(%error, "cannot clear the spool");
     }
 }

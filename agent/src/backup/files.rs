@@ -144,7 +144,7 @@ impl Files<'_> {
             &needs,
             &self.shelf.expect(),
         )
-        .map_err(opening("the new point's key bundle"))?;
+        .map_err(opening("the key bundle of the new backup"))?;
         uploads.extend(keys.uploads);
 
         let predecessor = self.parent.map_or(BundleId::ZERO, |parent| parent.manifest);
@@ -199,13 +199,13 @@ impl Files<'_> {
             let store_secret = self.shelf.home.store_secret();
             let wraps = store_secret
                 .open_wraps(&old.wraps_bytes, &self.shelf.expect())
-                .map_err(opening("the wraps of the last point"))?;
+                .map_err(opening("the wrapped keys of the previous backup"))?;
             let old = bundle::open_key_bundle(
                 &old.bundle_bytes,
                 &wraps.content_key,
                 &self.shelf.expect(),
             )
-            .map_err(opening("the key bundle of the last point"))?;
+            .map_err(opening("the key bundle of the previous backup"))?;
             for id in needed {
                 if let Some(secret) = old.secrets.get(id) {
                     secrets.insert(self.keyring, secret);
@@ -272,6 +272,6 @@ impl Files<'_> {
             )?;
             Ok(UploadFile { path, sealed })
         };
-        self.env.blocking("seal the manifest", sealing).await?
+        self.env.blocking("encrypt the manifest", sealing).await?
     }
 }

@@ -14,6 +14,7 @@ use crate::sources::{Extent, SourceError, Trouble};
 /// The fleet takes so many in one report.
 const REPORT_MAX: usize = 64;
 /// Why a source has failed that could not be read.
+/// Reasons are stored in manifests and compared between backups, so their wording must not change.
 const OUT_OF_REACH: &str = "out of reach";
 
 /// How often each kind of trouble occurred, per source.
@@ -32,7 +33,7 @@ pub(crate) fn count(troubles: &mut Troubles, source: &str, found: &[(Trouble, Ve
         tracing::debug!(
             source,
             trouble = trouble.details().finding.name,
-            "not backed up as it should be"
+            "item was not backed up correctly"
         );
         *troubles.entry((source.to_owned(), *trouble)).or_default() += 1;
     }
@@ -154,8 +155,8 @@ pub(crate) fn of_others(
 
 fn head_rolled_back(RolledBack { acknowledged, offered }: RolledBack) -> v1::Finding {
     let message = format!(
-        "the fleet offered point {offered} as this cluster's newest after it had acknowledged \
-         point {acknowledged} to the agent: points are lost, or withheld"
+        "the coordinators reported backup {offered} as this cluster's latest after acknowledging \
+         backup {acknowledged}: backups were lost or are being withheld"
     );
     raise(&HEAD_ROLLED_BACK, "", message)
 }
@@ -232,7 +233,7 @@ mod tests {
             ]
         );
         assert!(raise[0].message.starts_with("2 items could not be read"));
-        assert!(raise[2].message.starts_with("1 pattern that says"), "{}", raise[2].message);
+        assert!(raise[2].message.starts_with("1 pattern that selects"), "{}", raise[2].message);
         assert!(raise.iter().all(|f| !f.message.contains("secret") && !f.remedy.is_empty()));
         // Every kind for both sources, except those raised and the three that only a user clears.
         assert_eq!(clear.len(), 2 * (Trouble::all().count() - 3) - raise.len());

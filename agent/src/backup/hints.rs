@@ -49,7 +49,7 @@ impl Hints {
         let db = match opened {
             Ok(db) => db,
             Err(error) => {
-                tracing::warn!(%error, "the cache cannot be read: everything will be read again");
+                tracing::warn!(%error, "cannot read the cache; reading all data again");
                 std::fs::remove_dir_all(path)?;
                 open()?
             }

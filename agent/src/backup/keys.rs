@@ -92,7 +92,7 @@ impl Engine {
         let cluster = session.cluster;
         let found = self
             .client
-            .call("asking what is wanted of the keys", |channel| async move {
+            .call("checking for key change requests", |channel| async move {
                 let request = v1::GetKeyStatusRequest::default();
                 KeysClient::new(channel).get_key_status(request).await
             })
@@ -143,7 +143,7 @@ impl Engine {
         };
         let told = self
             .client
-            .call("telling that keys were changed", |channel| {
+            .call("reporting a key change", |channel| {
                 let request = request.clone();
                 async move { KeysClient::new(channel).record_keys(request).await }
             })
@@ -157,7 +157,7 @@ impl Engine {
                 });
             }
             // The next backup tells it.
-            Err(error) => tracing::warn!(%error, "the fleet could not be told of changed keys"),
+            Err(error) => tracing::warn!(%error, "cannot report a key change to the coordinators"),
         }
         Ok(())
     }
@@ -224,9 +224,12 @@ impl Run<'_> {
         if new_dek {
             keyring.retain_deks(&needed);
             keyring.add_dek(self.started, random)?;
-            tracing::info!(ordered, "a new data key is used from now on");
+            tracing::info!(ordered, "switched to a new data key");
         }
-        tracing::info!(kek_generation = generation.get(), "this point gets a new key bundle");
+        tracing::info!(
+            kek_generation = generation.get(),
+            "writing a new key bundle for this backup"
+        );
         Ok((previous.keyring.clone(), true))
     }
 }

@@ -31,7 +31,8 @@ fn is_absent(error: &BackupError, point: &v1::Point) -> bool {
 /// The bundles that a point needs, as the fleet has them.
 pub(super) fn listed_bundles(point: &v1::Point) -> Result<BTreeSet<BundleId>, BackupError> {
     let ids = point.bundles.iter().map(|info| BundleId::from_slice(&info.bundle_id));
-    ids.collect::<Result<_, _>>().map_err(|_| BackupError::Answer("the newest point's bundles"))
+    ids.collect::<Result<_, _>>()
+        .map_err(|_| BackupError::Answer("bundle list for the latest backup"))
 }
 
 impl Engine {
@@ -96,11 +97,11 @@ impl Engine {
             .home
             .store_secret()
             .open_wraps(&wraps, &expect.with_id(head.wraps))
-            .map_err(opening("the wraps of the last point"))?;
+            .map_err(opening("the wrapped keys of the previous backup"))?;
         let keys = shelf.sealed(&head, head.key_bundle, BundleKind::Key).await?;
         let keys =
             bundle::open_key_bundle(&keys, &wraps.content_key, &expect.with_id(head.key_bundle))
-                .map_err(opening("the key bundle of the last point"))?;
+                .map_err(opening("the key bundle of the previous backup"))?;
         let found = keys.keyring.signing_key();
         if found.public() != *registered {
             let registered = registered.fingerprint();
@@ -164,7 +165,7 @@ impl Engine {
         };
         let response = self
             .client
-            .call("beginning a new lineage of keys", |channel| {
+            .call("starting a new key lineage", |channel| {
                 let request = request.clone();
                 async move { KeysClient::new(channel).begin_lineage(request).await }
             })

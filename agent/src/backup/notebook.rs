@@ -118,7 +118,7 @@ async fn write(env: &Env, heads: &Arc<Mutex<KnownHeads>>) {
         .and_then(|written| written.map_err(BackupError::from));
     // The point is committed; what is lost is the means to notice that it went missing.
     if let Err(error) = written {
-        tracing::warn!(%error, "the acknowledged point could not be noted");
+        tracing::warn!(%error, "cannot record the acknowledged backup");
     }
 }
 

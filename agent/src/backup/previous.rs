@@ -33,9 +33,9 @@ impl Head {
             |bytes: &[u8], what| BundleId::from_slice(bytes).map_err(|_| BackupError::Answer(what));
         Ok(Self {
             sequence: Sequence::new(point.sequence),
-            manifest: id(&point.manifest_id, "the head's manifest id")?,
-            key_bundle: id(&point.key_bundle_id, "the head's key bundle id")?,
-            wraps: id(&point.wraps_id, "the head's wraps id")?,
+            manifest: id(&point.manifest_id, "manifest ID for the latest backup")?,
+            key_bundle: id(&point.key_bundle_id, "key bundle ID for the latest backup")?,
+            wraps: id(&point.wraps_id, "wrapped keys ID for the latest backup")?,
         })
     }
 }
@@ -82,7 +82,7 @@ impl Shelf<'_> {
         let path = self.home.bundle(id);
         let env = self.client.env();
         let kept = env
-            .blocking("read a kept bundle", move || {
+            .blocking("read a cached bundle", move || {
                 std::fs::read(path).ok().filter(|bytes| BundleId::of(bytes) == id)
             })
             .await?;
@@ -110,9 +110,9 @@ impl Shelf<'_> {
         let path = self.home.bundle(id);
         let copy = bytes.clone();
         // Opening checks the bytes; a copy that could not be kept is fetched again next time.
-        let kept = env.blocking("keep a bundle", move || std::fs::write(path, copy)).await?;
+        let kept = env.blocking("cache a bundle", move || std::fs::write(path, copy)).await?;
         if let Err(error) = kept {
-            tracing::warn!(%error, "a fetched bundle could not be kept");
+            tracing::warn!(%error, "cannot cache a downloaded bundle");
         }
         Ok(bytes)
     }
@@ -125,12 +125,12 @@ impl Shelf<'_> {
             .home
             .store_secret()
             .open_wraps(&wraps, &expect.with_id(head.wraps))
-            .map_err(opening("the wraps of the last point"))?;
+            .map_err(opening("the wrapped keys of the previous backup"))?;
         let recovery = wraps.names.recovery_key;
         let keys = self.sealed(&head, head.key_bundle, BundleKind::Key).await?;
         let keys =
             bundle::open_key_bundle(&keys, &wraps.content_key, &expect.with_id(head.key_bundle))
-                .map_err(opening("the key bundle of the last point"))?;
+                .map_err(opening("the key bundle of the previous backup"))?;
         let keyring = Arc::new(keys.keyring);
         let newest = self.manifest(&head, head.manifest, &keyring).await?;
         let (base_id, named) = (newest.manifest.form.base(), newest.manifest.config_bundles());
@@ -154,7 +154,7 @@ impl Shelf<'_> {
     ) -> Result<OpenedManifest, BackupError> {
         let bytes = self.sealed(head, id, BundleKind::Manifest).await?;
         bundle::open_manifest(&bytes, keyring, &self.expect().with_id(id))
-            .map_err(opening("the manifest of the last point"))
+            .map_err(opening("the manifest of the previous backup"))
     }
 }
 

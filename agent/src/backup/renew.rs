@@ -17,7 +17,7 @@ impl Engine {
         let owed = match self.owed().await {
             Ok(owed) => owed,
             Err(error) => {
-                tracing::warn!(%error, "the fleet did not say which wraps are owed");
+                tracing::warn!(%error, "cannot list the keys that need rewrapping");
                 return;
             }
         };
@@ -31,7 +31,7 @@ impl Engine {
                 code = %error.code(),
                 %error,
                 sequence = key_bundle.sequence,
-                "wraps could not be renewed for the new recovery key"
+                "cannot rewrap keys for the new recovery key"
             );
             is_left = true;
             // Somebody reads them, for as long as he likes: backups do not wait for each of the rest.
@@ -49,7 +49,7 @@ impl Engine {
     async fn owed(&self) -> Result<Vec<v1::OwedKeyBundle>, BackupError> {
         let response = self
             .client
-            .call("asking which wraps are owed", |channel| async move {
+            .call("listing the keys that need rewrapping", |channel| async move {
                 KeysClient::new(channel).get_key_status(v1::GetKeyStatusRequest::default()).await
             })
             .await?;
@@ -97,7 +97,7 @@ impl Engine {
             wraps: bytes.into(),
         };
         self.client
-            .call("renewing wraps", |channel| {
+            .call("rewrapping keys", |channel| {
                 let request = request.clone();
                 async move { KeysClient::new(channel).replace_wraps(request).await }
             })
@@ -111,7 +111,7 @@ impl Engine {
         wraps: &[u8],
         expect: &Expect,
     ) -> Result<bundle::OpenedWraps, BackupError> {
-        let what = "the wraps of an older point";
+        let what = "the wrapped keys of an older backup";
         let first = match self.home.store_secret().open_wraps(wraps, expect) {
             Err(error @ OpenError::WrongKek(_)) => error,
             result => return result.map_err(opening(what)),

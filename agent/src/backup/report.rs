@@ -44,7 +44,7 @@ impl Engine {
             }
             // The point is committed; the next backup tells again.
             Err(error) => {
-                tracing::warn!(%error, "findings could not be reported");
+                tracing::warn!(%error, "cannot report findings");
                 self.untold = findings::seen_once(now.0);
             }
         }

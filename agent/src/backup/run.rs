@@ -93,13 +93,13 @@ impl Run<'_> {
                 source,
                 count = items.len(),
                 list = %home.skipped().display(),
-                "items are not backed up as they should be; the list names them"
+                "some items were not backed up correctly; see the list file"
             );
         }
         // Backups of changes follow each other within seconds.
         for (_, pattern) in patterns.into_iter().filter(|_| !self.request.changes_only) {
             let pattern = crate::shown::plain(&String::from_utf8_lossy(pattern));
-            tracing::warn!(source, pattern, "a pattern of the config matches nothing");
+            tracing::warn!(source, pattern, "a pattern in the config matches nothing");
         }
         Ok(())
     }
@@ -219,7 +219,7 @@ impl Run<'_> {
         previous: Option<&Previous>,
     ) -> Result<Survey, BackupError> {
         let source = error.source_name();
-        tracing::warn!(source, code = %error.code(), %error, "a source is out of reach");
+        tracing::warn!(source, code = %error.code(), %error, "source is unreachable");
         let found: Paths =
             error.troubles().map(|of| (of, error.to_string().into_bytes())).collect();
         self.note(troubles, source, &found)?;
@@ -265,7 +265,7 @@ impl Run<'_> {
         let mut output = self
             .engine
             .env
-            .blocking("read and seal", move || seal::seal(&input, to_read))
+            .blocking("read and encrypt", move || seal::seal(&input, to_read))
             .await??;
         let lost_one = |survey: &Survey| SourceError::lost(&survey.source);
         for ((survey, found), lost) in surveys.iter_mut().zip(&output.troubles).zip(&output.lost) {
@@ -329,7 +329,7 @@ impl Run<'_> {
         let mut is_owed_another = false;
         for (source, survey) in sources.iter().zip(surveys).filter(|(_, s)| !s.is_failed) {
             let source = source.clone();
-            let proving = self.engine.env.blocking("prove a source", move || source.prove());
+            let proving = self.engine.env.blocking("verify a source", move || source.prove());
             match proving.await? {
                 Ok(proof) => {
                     self.note(troubles, &survey.source, &proof.troubles)?;
@@ -356,7 +356,7 @@ impl Run<'_> {
         });
         let reason = decide::form(shape, self.request.full);
         if let Some(reason) = reason {
-            tracing::info!(reason = reason.as_str(), "this point gets a full manifest");
+            tracing::info!(reason = reason.as_str(), "writing a full manifest for this backup");
         }
         reason
     }
@@ -395,13 +395,13 @@ impl Run<'_> {
         let response = self
             .engine
             .client
-            .call("asking for the last point's bundles", |channel| {
+            .call("listing the previous backup's bundles", |channel| {
                 let request = request.clone();
                 async move { CatalogClient::new(channel).get_point(request).await }
             })
             .await?;
         let needed = previous.config_bundles();
-        let point = response.point.ok_or(BackupError::Answer("the last point"))?;
+        let point = response.point.ok_or(BackupError::Answer("previous backup"))?;
         let sizes = point.bundles.iter().filter_map(|info| {
             let id = BundleId::from_slice(&info.bundle_id).ok()?;
             needed.contains(&id).then_some((id, info.bytes))

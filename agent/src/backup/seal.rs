@@ -357,7 +357,7 @@ impl<'scope, 'env> Line<'scope, 'env> {
         };
         let sender = self.sender.clone();
         self.input.env.spawn.blocking(
-            "seal blobs",
+            "encrypt blobs",
             Box::new(move || {
                 // The channel has room for every batch in flight. If the backup has ended, its
                 // batches no longer matter.

@@ -107,7 +107,9 @@ async fn ask(
     });
     let mut rows = status.await?.clusters.into_iter().filter_map(|keys| keys.cluster);
     let row = rows.find(|row| row.name == cluster);
-    let row = row.ok_or_else(|| ApiError::new(Code::ClusterNotFound, "it lacks the cluster"))?;
+    let row = row.ok_or_else(|| {
+        ApiError::new(Code::ClusterNotFound, "the coordinator does not know this cluster")
+    })?;
     let sequence = point.sequence.get();
     if row.head_sequence <= sequence {
         let has_it = row.head_sequence == sequence && row.head_manifest == point.manifest;
@@ -149,12 +151,12 @@ impl Engine {
             let (by, against) = (by.to_owned(), against.address.clone());
             tracing::error!(event = "point_disputed", %sequence, by, against, ?verdict);
             let outcome = match verdict {
-                Verdict::Denied => "the agent did not believe the first",
-                Verdict::Confirmed | Verdict::Unconfirmed => "a third one has it",
+                Verdict::Denied => "the agent rejected the acknowledgment",
+                Verdict::Confirmed | Verdict::Unconfirmed => "a third coordinator confirmed it",
             };
             known.dispute = Some(format!(
-                "the coordinator at {by} acknowledged point {sequence}, and the one at {against} said that it is \
-                 not there; {outcome}"
+                "the coordinator at {by} acknowledged backup {sequence}, but the coordinator at \
+                 {against} did not have it; {outcome}"
             ));
             if verdict == Verdict::Denied {
                 self.client.turn_to(&against);
@@ -170,11 +172,13 @@ impl Engine {
                 event = "points_unconfirmed",
                 %sequence,
                 by,
-                "no two of `coordinators` say that they have it: points count on one coordinator's word"
+                "no second address in `coordinators` confirmed the backup; relying on one \
+                 coordinator's acknowledgment"
             ),
             (None, false) => tracing::info!(
                 event = "points_unconfirmed",
-                "`coordinators` names one address: points count on the word of who answers there"
+                "`coordinators` has only one address; backups cannot be confirmed with a second \
+                 coordinator"
             ),
             _ => {}
         }
@@ -224,7 +228,7 @@ impl Engine {
                         self.opinions.lock().lacks_session |= !has_it && epoch < self.status.epoch;
                         words.push(word(address, has_it));
                     }
-                    Some((Err(error), address)) => tracing::debug!(address, %error, "no second opinion"),
+                    Some((Err(error), address)) => tracing::debug!(address, %error, "cannot confirm the backup with this coordinator"),
                 },
                 () = &mut over => {
                     if is_patient {
@@ -250,7 +254,7 @@ impl Engine {
         let Some(words) = self.opinions.lock().dispute.clone() else { return };
         match self.tell(vec![raise(&POINT_DISPUTED, "", words)], Vec::new()).await {
             Ok(()) => self.opinions.lock().dispute = None,
-            Err(error) => tracing::warn!(%error, "a disputed point could not be reported"),
+            Err(error) => tracing::warn!(%error, "cannot report a disputed backup"),
         }
     }
 }

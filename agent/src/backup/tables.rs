@@ -50,7 +50,7 @@ impl Tables {
         let tables = Self { path, read: noted.unwrap_or_else(|| now.clone()), now, written };
         let known = tables.changed().filter(|source| tables.read.contains_key(*source));
         for source in known {
-            tracing::info!(source, "agent.toml says something else of it than at its last backup");
+            tracing::info!(source, "source configuration changed since its last backup");
         }
         tables
     }
@@ -86,11 +86,12 @@ impl Tables {
         }
         let notes = Notes { version: VERSION, sources: self.read.clone() };
         let (path, bytes) = (self.path.clone(), serde_json::to_vec(&notes).unwrap_or_default());
-        let written = env.blocking("note tables", move || home::replace(&path, &bytes)).await;
+        let written =
+            env.blocking("save source config digests", move || home::replace(&path, &bytes)).await;
         let written = written.map_err(BackupError::from);
         match written.and_then(|written| written.map_err(BackupError::from)) {
             Ok(()) => self.written = notes.sources,
-            Err(error) => tracing::warn!(%error, "what the sources' tables say could not be noted"),
+            Err(error) => tracing::warn!(%error, "cannot save source config digests"),
         }
     }
 }

@@ -1,42 +1,48 @@
 //! What is told of a source, whatever its kind. The subject is its name in `agent.toml`.
 
 proto_types::finding_kinds! {
-    /// A source cannot be reached. Points hold what it had when it last could.
+    /// A source is unreachable. Backups keep its data from the last successful read.
     OUT_OF_REACH = "source-out-of-reach", Critical, ByItself,
-        "see that it is there, and that the agent's account may open it; the agent's log says what failed";
-    /// A Vault, Consul or NeuVector does not take the agent's token or API key. It has ended or may not do enough, or
-    /// NeuVector has lost its configuration.
+        "check that the source exists and that the agent has permission to read it. See the \
+         agent's log for the error";
+    /// Vault, Consul or NeuVector rejected the agent's token or API key. The credential has expired or
+    /// lacks permissions, or NeuVector has lost its configuration.
     TOKEN_REFUSED = "source-token-refused", Critical, ByItself,
-        "give it a token with the policy of docs/vault.md or docs/consul.md, or a reader's key of NeuVector, then \
-         `strongroom backup now --config agent.toml`; for a NeuVector that is empty: docs/operations/neuvector-lost.md";
-    /// Four snapshots in a row were thrown away. They were cut short, damaged, stalled, or of a server that did not lead from
-    /// their first byte to their last. Vault sends cut ones with status 200 when its seal does not work.
+        "give the agent a token with the policy in docs/vault.md or docs/consul.md, or a \
+         NeuVector API key with the reader role, then run `strongroom backup now --config \
+         agent.toml`. If NeuVector is empty, see docs/operations/neuvector-lost.md";
+    /// Four consecutive snapshots were discarded. They were truncated, damaged or stalled, or the server
+    /// was not the leader for the whole transfer. Vault sends truncated snapshots with status 200 when its
+    /// seal is not working.
     SNAPSHOT_SPOILT = "source-snapshot-spoilt", Critical, ByItself,
-        "the agent's log says what was wrong with each; see the server's log for its seal and for elections, and the \
-         limits of proxies between them";
-    /// A Vault or Consul was waited for, and is sealed or has no leader; or its VaultServer is not `Ready`. Where a
-    /// leader answers all the same, its snapshot is taken.
+        "see the agent's log for why each snapshot was discarded. Check the server's log for seal \
+         errors and leader elections, and check the limits of any proxy in between";
+    /// The agent timed out waiting for Vault or Consul to become ready. The server is sealed or has no
+    /// leader, or its VaultServer is not `Ready`. If a leader responds anyway, the agent takes its
+    /// snapshot.
     NOT_READY = "source-not-ready", Warning, ByItself,
-        "`vault status` or `kubectl describe vaultserver` says why; where none of its servers comes back: \
-         docs/operations/vault-lost.md";
-    /// Something in a source could not be read. Points have it as the one before did, if that had it, and
-    /// are not proved complete.
+        "run `vault status` or `kubectl describe vaultserver` to find the cause. If no server \
+         recovers, see docs/operations/vault-lost.md";
+    /// Some items in a source could not be read. Backups keep their previous versions, if any, and are
+    /// incomplete.
     UNREADABLE = "source-unreadable", Critical, ByItself,
         "skipped.txt in the agent's state_dir lists each item, and the cause for a Kubernetes kind; for a file, give the \
          agent's user read permission";
-    /// A source gave less than it should, or its program failed. Points have what the one before had, if that
-    /// had it, and are not proved complete.
+    /// A source returned less data than expected, or its command failed. Backups keep the previous version,
+    /// if any, and are incomplete.
     INCOMPLETE = "source-incomplete", Critical, ByItself,
-        "the agent's log says what failed: mend it, then `strongroom backup now --config agent.toml`";
-    /// A source holds values sealed under a vendor's fixed key, which everybody knows. They are safe in the
-    /// backups, and as good as clear text where they come from.
+        "fix the error shown in the agent's log, then run `strongroom backup now --config agent.toml`";
+    /// A source contains values encrypted with a vendor's publicly known fixed key. They are safe in
+    /// backups, but effectively plaintext in the source.
     FIXED_KEY = "source-fixed-key", Critical, ByPerson,
-        "upgrade the vendor's product to a version with a key of its own, let it seal its data anew, then `strongroom \
-         finding clear`; change what was sealed so, if others could read it";
-    /// The keys of a cluster are more than the 64 MiB that a key bundle takes. What is beyond is sealed and padded in the
-    /// config bundle, and comes back as all else. It is read anew with every backup.
+        "upgrade the product to a version that generates its own key, let it re-encrypt its data, \
+         then run `strongroom finding clear`. Rotate the affected secrets if others could have \
+         read them";
+    /// A cluster's keys exceed the key bundle's limit of 64 MiB. The remaining keys are padded and
+    /// encrypted in the config bundle, and are restored like other items. Every backup reads them again.
     KEYS_TOO_LARGE = "source-keys-too-large", Warning, ByItself,
-        "narrow `keys` in agent.toml to what opens other data; skipped.txt in the agent's state_dir names what has no room";
+        "restrict `keys` in agent.toml to items that decrypt other data. skipped.txt in the \
+         agent's state_dir lists the keys that did not fit";
     /// A large share of a source's items was deleted, at once or over several days. For a command, its output shrank
     /// by half. The last backup before the loss is held until you clear the finding.
     MASS_DELETION = "source-mass-deletion", Warning, ByPerson,
@@ -47,50 +53,58 @@ proto_types::finding_kinds! {
     MASS_OVERWRITE = "source-mass-overwrite", Warning, ByPerson,
         "compare the held backup with the newest one using `strongroom backup diff`. If the change was not intended, \
          restore the held backup with `strongroom restore --point ID`. Then release it with `strongroom finding clear`";
-    /// A source has nothing left, or lost most of what it had: more than half, and five items at least. Or
-    /// none of its few files is left, and there is less instead. An unmounted volume looks like that. The
-    /// last full point is held.
+    /// A source is empty, or lost more than half of its items and at least five. The finding is also raised
+    /// when all files of a small source are replaced by fewer files. An unmounted volume can cause this.
+    /// The last backup before the loss is held.
     EMPTIED = "source-emptied", Warning, Either,
-        "if nobody meant that, look for a volume that is not mounted, or restore with --point and the number that the \
-         finding names; if it was meant, `strongroom finding clear`. Until then the point is held";
-    /// A directory or namespace of a source is still there, and lost all that it had, five items or more.
-    /// The last full point is held.
+        "if this was not intended, check for an unmounted volume, or restore the backup named in \
+         the finding with `strongroom restore --point ID`. If it was intended, run `strongroom \
+         finding clear`. The backup is held until then";
+    /// A directory or namespace still exists but lost all of its items, and it had at least five. The last
+    /// backup before the loss is held.
     PART_EMPTIED = "source-part-emptied", Warning, Either,
-        "the agent's log names it; if nobody meant that, look for a volume that is not mounted, or restore with --point and \
-         the number that the finding names; if it was meant, `strongroom finding clear`. Until then the point is held";
-    /// A source lost most of its bytes: a large file is there with next to nothing in it, as after a dump
-    /// that failed. The last full point is held.
+        "see the agent's log for the name. If this was not intended, check for an unmounted \
+         volume, or restore the backup named in the finding with `strongroom restore --point ID`. \
+         If it was intended, run `strongroom finding clear`. The backup is held until then";
+    /// A source lost most of its bytes because a large file is now almost empty, as after a failed dump.
+    /// The last backup before the loss is held.
     FILES_EMPTIED = "source-files-emptied", Warning, Either,
-        "the agent's log names it; if nobody meant that, make the file again, or restore it with --point and the number that \
-         the finding names; if it was meant, `strongroom finding clear`. Until then the point is held";
-    /// A source has no keys left, or lost most of them: more than half of what goes into the key bundle, and
-    /// five at least. The last full point is held.
+        "see the agent's log for the file name. If this was not intended, recreate the file, or \
+         restore the backup named in the finding with `strongroom restore --point ID`. If it was \
+         intended, run `strongroom finding clear`. The backup is held until then";
+    /// A source lost all of its keys, or more than half and at least five. Keys are the items in the key
+    /// bundle. The last backup before the loss is held.
     KEYS_GONE = "source-keys-gone", Warning, Either,
-        "if nobody meant that, look at `keys` of the source in agent.toml, or restore with --point and the number that the \
-         finding names; if it was meant, `strongroom finding clear`. Until then the point is held";
-    /// `agent.toml` has no source of that name any more. What it had is in older points, and the last one is
+        "if this was not intended, check the source's `keys` in agent.toml, or restore the backup \
+         named in the finding with `strongroom restore --point ID`. If it was intended, run \
+         `strongroom finding clear`. The backup is held until then";
+    /// A source was removed from `agent.toml`. Its data remains in older backups, and the last of those is
     /// held.
     DROPPED = "source-dropped", Warning, Either,
-        "put it back into agent.toml if nobody meant that; if it was meant, or has another name now, `strongroom finding \
-         clear`. Until then the point is held";
-    /// A source is another cluster than before, as when somebody chose another context in its kubeconfig.
-    /// Every further point is of the other one. The last point of the first one is held.
+        "if this was not intended, add the source back to agent.toml. If you removed or renamed \
+         it on purpose, run `strongroom finding clear`. The backup is held until then";
+    /// A source now points to a different cluster, for example because its kubeconfig's current context
+    /// changed. New backups contain the new cluster. The last backup of the original cluster is held.
     OTHER_CLUSTER = "source-other-cluster", Critical, Either,
-        "have agent.toml lead to the right one: with a kubeconfig name its `context`, or it goes on to whatever is chosen \
-         there; if the cluster was built anew, `strongroom finding clear`. Until then the point is held";
-    /// A source has had nothing to back up from its first point on.
+        "point agent.toml at the right cluster. With a kubeconfig, set `context`, or the agent \
+         uses the current context. If the cluster was rebuilt, run `strongroom finding clear`. \
+         The backup is held until then";
+    /// A source has been empty since its first backup.
     EMPTY = "source-empty", Warning, Either,
-        "look for a volume that is not mounted, and at `path` and the patterns in agent.toml; if it is meant to be empty, \
-         `strongroom finding clear`";
-    /// Files changed each time they were read. Their newest copies may mix two states, and the point is not
-    /// proved complete.
+        "check for an unmounted volume, and check `path` and the patterns in agent.toml. If the \
+         source should be empty, run `strongroom finding clear`";
+    /// Files changed each time they were read. Their latest copies may be inconsistent, and the backup is
+    /// incomplete.
     CHANGED_WHILE_READ = "source-changed-while-read", Warning, ByItself,
-        "back up when nobody writes, or exclude them; skipped.txt in the agent's state_dir names them";
-    /// A pattern in `agent.toml` that says what to take, or names keys, matches nothing. What it was meant
-    /// for is not backed up, or not as a key.
+        "back up when the files are not being written, or exclude them. skipped.txt in the \
+         agent's state_dir lists them";
+    /// A pattern in `agent.toml` that selects items or keys matches nothing. The intended items are not
+    /// backed up, or are not treated as keys.
     PATTERN_UNMATCHED = "source-pattern-unmatched", Warning, ByItself,
-        "correct it in agent.toml, or remove it; the agent's log and skipped.txt in its state_dir name it";
+        "correct or remove the pattern in agent.toml. The agent's log and skipped.txt in its \
+         state_dir list it";
     /// A pattern in `exclude` or `status`, or a wildcard pattern in `keys`, matches nothing. It may be a precaution.
     PATTERN_UNUSED = "source-pattern-unused", Info, ByItself,
-        "correct it in agent.toml, or remove it; the agent's log and skipped.txt in its state_dir name it";
+        "correct or remove the pattern in agent.toml. The agent's log and skipped.txt in its \
+         state_dir list it";
 }

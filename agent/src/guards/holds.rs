@@ -29,7 +29,7 @@ impl Holds {
             let rest = match service.hold(point, env.clock.now().plus_millis(millis)).await {
                 Ok(()) => millis / RENEW_PART,
                 Err(error) => {
-                    tracing::warn!(%error, %point, "a point that may be needed could not be held");
+                    tracing::warn!(%error, %point, "cannot hold a backup that an automatic restore may need");
                     if error.is_retryable() { AGAIN_MILLIS } else { millis / RENEW_PART }
                 }
             };

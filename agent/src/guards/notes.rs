@@ -44,18 +44,20 @@ impl Notes {
     pub(super) async fn load(env: &Env, directory: &Path) -> Self {
         let path = crate::notes::place(directory, FILE, VERSION);
         let file = path.clone();
-        let read = env.blocking("read notes of guards", move || std::fs::read(file)).await;
+        let read = env.blocking("read controller watch state", move || std::fs::read(file)).await;
         let known = match read.map(|read| read.map(|bytes| serde_json::from_slice::<Known>(&bytes)))
         {
             Ok(Ok(Ok(known))) if known.version == VERSION => known,
             Ok(Ok(Ok(_) | Err(_))) => {
-                tracing::warn!("the notes of guards cannot be read and begin anew");
+                tracing::warn!(
+                    "cannot read the saved controller watch state; starting with empty state"
+                );
                 Known::default()
             }
             // There are none yet.
             Ok(Err(_)) | Err(_) => Known::default(),
         };
-        Self { path, known, failures: Waits::new("notes of guards", env.clock.clone()) }
+        Self { path, known, failures: Waits::new("controller watch state", env.clock.clone()) }
     }
 
     /// What each guard noted.
@@ -85,14 +87,15 @@ impl Notes {
             return;
         }
         let (path, bytes) = (self.path.clone(), serde_json::to_vec(&now).unwrap_or_default());
-        let written = env.blocking("note guards", move || home::replace(&path, &bytes)).await;
+        let written =
+            env.blocking("save controller watch state", move || home::replace(&path, &bytes)).await;
         match written {
             Ok(Ok(())) => {
                 self.known = now;
                 self.failures.is_over();
             }
             Ok(Err(error)) => self.failures.failed(error.code(), &error),
-            Err(error) => tracing::warn!(%error, "what is watched over could not be noted"),
+            Err(error) => tracing::warn!(%error, "cannot save the controller watch state"),
         }
     }
 }

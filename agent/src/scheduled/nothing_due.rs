@@ -19,11 +19,12 @@ pub(crate) fn finding(config: &Config) -> Option<v1::Finding> {
         _ if config.backups.is_some() || config.asks_for_no_schedule => return None,
         true if !is_costly => return None,
         true => {
-            "the agent has no schedule: a Vault, Consul, NeuVector or command is read once, and not with the changes of \
-                 a cluster"
+            "the agent has no schedule: Vault, Consul, NeuVector and command sources are backed \
+             up only once, because Kubernetes changes do not trigger them"
         }
         false => {
-            "after the first backup none comes due: the agent has no schedule, and follows no cluster's changes"
+            "no backups will run after the first: the agent has no schedule and does not watch a \
+             Kubernetes cluster"
         }
     };
     Some(findings::raise(&BACKUPS_NOT_SCHEDULED, "", message))

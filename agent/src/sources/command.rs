@@ -80,7 +80,7 @@ impl CommandSource {
         if !self.traces.is_closed() {
             self.failure.get_or_init(|| describe_failure(&problem, said));
             let said = crate::shown::plain(said);
-            tracing::warn!(source = self.name, %problem, said, "its command failed");
+            tracing::warn!(source = self.name, %problem, said, "source command failed");
         }
         INCOMPLETE
     }
@@ -118,7 +118,7 @@ impl Reading for Output<'_> {
         let (bytes, min_bytes) = (self.pieces.bytes(), self.source.config.min_bytes);
         if bytes < min_bytes {
             let bytes = count(bytes, "byte");
-            return Err(self.failed(format!("it gave {bytes}, and min_bytes is {min_bytes}")));
+            return Err(self.failed(format!("the output is {bytes}, but min_bytes is {min_bytes}")));
         }
         Ok(End::of(None))
     }

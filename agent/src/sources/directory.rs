@@ -218,7 +218,7 @@ impl DirectorySource {
         let root = rustix::fs::fstat(self.root.fd()).map_err(|error| failed(error.into()))?;
         if identity(&root) == hidden {
             return Err(failed(std::io::Error::other(
-                "it is the agent's own state_dir, which no backup holds",
+                "the agent's own state_dir cannot be backed up",
             )));
         }
         Ok(Self { hidden: Some(hidden), ..self })

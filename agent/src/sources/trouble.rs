@@ -52,34 +52,36 @@ impl Trouble {
     /// Nothing of the source can be taken.
     pub const OUT_OF_REACH: Self = Self::of_source(&Details {
         finding: &finding::OUT_OF_REACH,
-        words: ["the source cannot be reached: points hold what it had when it last could"; 2],
+        words: ["the source is unreachable: backups keep its data from the last successful read";
+            2],
         unproved: None,
         is_there: true,
     });
     /// Its server runs and cannot give a snapshot.
     pub const NOT_READY: Self = Self::of_source(&Details::of_source(
         &finding::NOT_READY,
-        "the source was waited for and is not ready: sealed, without a leader, or so its operator says",
+        "timed out waiting for the source: it is sealed, has no leader, or its Kubernetes \
+         operator reports that it is not ready",
         None,
     ));
     /// Its server does not take the token.
     pub const TOKEN_REFUSED: Self = Self::of_source(&Details::of_source(
         &finding::TOKEN_REFUSED,
-        "the source refuses the agent's token: it has ended, or may not take snapshots",
+        "the source rejected the agent's token: it has expired or lacks permission to take snapshots",
         None,
     ));
     /// No snapshot of it counted.
     pub const SNAPSHOT_SPOILT: Self = Self::of_source(&Details::of_source(
         &finding::SNAPSHOT_SPOILT,
-        "each snapshot of the source was thrown away: it was not whole, or not of the leader",
+        "every snapshot of the source was discarded: each was damaged or did not come from the leader",
         None,
     ));
     /// It could not be read.
     pub const UNREADABLE: Self = Self::new(&Details {
         finding: &finding::UNREADABLE,
         words: [
-            "item could not be read: the newest point has it as the one before, if that had it",
-            "items could not be read: the newest point has them as the one before, if that had them",
+            "item could not be read: the newest backup keeps its previous version, if there is one",
+            "items could not be read: the newest backup keeps their previous versions, if there are any",
         ],
         unproved: Some("unreadable"),
         is_there: true,
@@ -88,8 +90,9 @@ impl Trouble {
     pub const INCOMPLETE: Self = Self::new(&Details {
         finding: &finding::INCOMPLETE,
         words: [
-            "item was not given whole: the newest point has it as the one before, if that had it",
-            "items were not given whole: the newest point has them as the one before, if that had them",
+            "item was read incompletely: the newest backup keeps its previous version, if there is one",
+            "items were read incompletely: the newest backup keeps their previous versions, if \
+             there are any",
         ],
         unproved: Some("incomplete"),
         is_there: true,
@@ -108,10 +111,12 @@ impl Trouble {
     pub const FIXED_KEY: Self = Self::new(&Details {
         finding: &finding::FIXED_KEY,
         words: [
-            "item holds values under a vendor's fixed key, which everybody knows; they are sealed under \
-             this cluster's keys here, and as good as clear text where they come from",
-            "items hold values under a vendor's fixed key, which everybody knows; they are sealed under \
-             this cluster's keys here, and as good as clear text where they come from",
+            "item contains values encrypted with a vendor's publicly known fixed key; backups \
+             encrypt them with this cluster's keys, but they are effectively plaintext in the \
+             source",
+            "items contain values encrypted with a vendor's publicly known fixed key; backups \
+             encrypt them with this cluster's keys, but they are effectively plaintext in the \
+             source",
         ],
         unproved: None,
         is_there: false,
@@ -120,8 +125,8 @@ impl Trouble {
     pub const KEYS_TOO_LARGE: Self = Self::new(&Details {
         finding: &finding::KEYS_TOO_LARGE,
         words: [
-            "key has no room in the key bundle: it is backed up in the config bundle",
-            "keys have no room in the key bundle: they are backed up in the config bundle",
+            "key does not fit in the key bundle: it is backed up in the config bundle",
+            "keys do not fit in the key bundle: they are backed up in the config bundle",
         ],
         unproved: None,
         is_there: false,
@@ -130,8 +135,8 @@ impl Trouble {
     pub const PATTERN_UNMATCHED: Self = Self::new(&Details {
         finding: &finding::PATTERN_UNMATCHED,
         words: [
-            "pattern that says what to take, or names keys, matches nothing",
-            "patterns that say what to take, or name keys, match nothing",
+            "pattern that selects items or keys matches nothing",
+            "patterns that select items or keys match nothing",
         ],
         unproved: None,
         is_there: false,
@@ -140,8 +145,8 @@ impl Trouble {
     pub const PATTERN_UNUSED: Self = Self::new(&Details {
         finding: &finding::PATTERN_UNUSED,
         words: [
-            "pattern of `keys`, `exclude` or `status` matches nothing",
-            "patterns of `keys`, `exclude` or `status` match nothing",
+            "pattern in `keys`, `exclude` or `status` matches nothing",
+            "patterns in `keys`, `exclude` or `status` match nothing",
         ],
         unproved: None,
         is_there: false,

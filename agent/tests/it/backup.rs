@@ -280,7 +280,7 @@ async fn backup_tells_what_it_could_not_keep_and_takes_it_back() {
     {
         let state = story.fleet.lock();
         let found = &state.findings[&("source-special-file".to_owned(), "directory".to_owned())];
-        assert_eq!(found.message, "1 fifo, socket or device is left out");
+        assert_eq!(found.message, "1 FIFO, socket or device was skipped");
         assert!(!format!("{:?}", state.findings).contains("secret-name"), "K1");
         assert_eq!(state.points[0].proofs[0].state(), proto::v1::ProofState::Proved);
     }

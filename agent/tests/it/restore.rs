@@ -558,7 +558,7 @@ async fn restore_plan_says_which_attributes_differ() {
     let modified = "modified 2001-09-09T01:47:40Z -> 2001-09-09T01:46:40";
     assert!(conf.changes[0].starts_with(modified), "{conf:?}");
     if attributes {
-        assert_eq!(of("empty").changes, ["extended attribute user.new is removed"]);
+        assert_eq!(of("empty").changes, ["remove extended attribute user.new"]);
     }
     assert!(of("big").changes.is_empty());
 }

@@ -66,7 +66,7 @@ struct Keys {
 
 /// A command as people write it.
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "a command is a list of texts: the program and its arguments")]
+#[serde(untagged, expecting = "expected a list of strings: the program and its arguments")]
 enum Written {
     List(Vec<String>),
     /// As for a shell.
@@ -95,19 +95,20 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
         Written::Line(line) => (vec![line], true),
     };
     if command.first().is_none_or(String::is_empty) {
-        table.problem("command", "it is empty: write the program and its arguments");
+        table.problem("command", "must not be empty: list the program and its arguments");
     } else if is_line {
-        let words = "no shell takes it apart: write [\"program\", \"argument\"], or [\"sh\", \"-c\", \"…\"]";
+        let words = "the command does not run in a shell: use [\"program\", \"argument\"] or [\"sh\", \"-c\", \"…\"]";
         table.problem("command", format!("{:?}: {words}", command[0]));
     }
     let parts = || file.split('/');
     if parts().any(|part| matches!(part, "" | "." | "..")) || file.contains('\0') {
-        table.problem("file", format!("{file:?}: write a name, or a relative path without `..`"));
+        table
+            .problem("file", format!("{file:?}: use a file name, or a relative path without `..`"));
     } else if parts().any(|part| part.len() > NAME_BYTES_MAX) {
-        table.problem("file", format!("no file has a name of more than {NAME_BYTES_MAX} bytes"));
+        table.problem("file", format!("a file name must not exceed {NAME_BYTES_MAX} bytes"));
     }
     if !(1..=TIMEOUT_SECONDS_MAX).contains(&timeout_seconds) {
-        let words = format!("{timeout_seconds}: use 1 to {TIMEOUT_SECONDS_MAX}, which is a week");
+        let words = format!("{timeout_seconds}: use 1 to {TIMEOUT_SECONDS_MAX} (one week)");
         table.problem("timeout_seconds", words);
     }
     let directory = table.base.to_owned();

@@ -66,7 +66,7 @@ impl State {
             let _ = kill_process_group(group, Signal::KILL);
         }
         if let Some(Err(error)) = self.directory.take().map(std::fs::remove_dir_all) {
-            tracing::warn!(%error, "what a command wrote could not be removed");
+            tracing::warn!(%error, "cannot remove the command's temporary output");
         }
     }
 }
@@ -81,7 +81,7 @@ struct Limit {
 impl Limit {
     fn wait<T>(&self, for_it: impl Future<Output = std::io::Result<T>>) -> std::io::Result<T> {
         let waited = self.runtime.block_on(async { timeout_at(self.end, for_it).await });
-        let words = "it takes longer than timeout_seconds says";
+        let words = "timed out (see timeout_seconds)";
         waited.unwrap_or_else(|_| Err(Error::new(ErrorKind::TimedOut, words)))
     }
 }
@@ -130,7 +130,7 @@ impl<'t> Process<'t> {
             .process_group(0);
         let child = {
             let _within = runtime.enter();
-            let named = |error: Error| Error::other(format!("{program:?} cannot be run: {error}"));
+            let named = |error: Error| Error::other(format!("cannot run {program:?}: {error}"));
             command.spawn().map_err(named)?
         };
         let end = Instant::now() + Duration::from_secs(config.timeout_seconds);
@@ -149,11 +149,15 @@ impl<'t> Process<'t> {
         // They may be writing still, and nobody hears how they end.
         if group.is_some_and(|group| test_kill_process_group(group).is_ok()) {
             self.traces.state().group = group;
-            return Err(Error::other("it ended before what it began: have it wait for that"));
+            return Err(Error::other(
+                "it left background processes running: make it wait for them",
+            ));
         }
         // To open a pipe would wait for ever.
         if !path.is_file() {
-            return Err(Error::other(format!("it ended well, and wrote no file to {OUTPUT}")));
+            return Err(Error::other(format!(
+                "it exited successfully but wrote no file to {OUTPUT}"
+            )));
         }
         Ok(Box::new(File::open(path)?))
     }
@@ -164,9 +168,9 @@ impl<'t> Process<'t> {
         self.traces.state().group = None;
         match (status.code(), status.signal()) {
             (Some(0), _) => Ok(()),
-            (Some(code), _) => Err(Error::other(format!("it ended with exit code {code}"))),
+            (Some(code), _) => Err(Error::other(format!("exit code {code}"))),
             (None, signal) => {
-                Err(Error::other(format!("it was ended by signal {}", signal.unwrap_or_default())))
+                Err(Error::other(format!("killed by signal {}", signal.unwrap_or_default())))
             }
         }
     }

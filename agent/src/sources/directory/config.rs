@@ -60,15 +60,15 @@ struct Keys {
 fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     let Keys { path, keys, include, exclude } = table.keys()?;
     if path.is_none() {
-        table.problem("path", "it is missing: say which directory");
+        table.problem("path", "missing required key: set it to the directory to back up");
     }
     let path = table.base.join(path.unwrap_or_default());
     let root = place(&path);
     // Above it, it is left out.
     if place(table.state_dir) == root {
         table.problems.push(format!(
-            "state_dir: it is the source {} itself, and no backup holds it: give one of them another \
-             directory",
+            "state_dir: same directory as source {}, and state_dir is never backed up: use \
+             separate directories",
             crate::shown::path(&path)
         ));
     }

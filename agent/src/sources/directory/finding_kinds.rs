@@ -1,14 +1,16 @@
 //! What is told of directories alone.
 
 proto_types::finding_kinds! {
-    /// Links lead out of all sources. Points have the links, and not what they lead to.
+    /// Symlinks point outside all sources. Backups contain the links but not their targets.
     LINKS_OUTSIDE = "source-links-outside", Warning, ByItself,
-        "add a source with what they lead to, or exclude them; skipped.txt in the agent's state_dir names them";
-    /// Files were kept without their extended attributes, which could not be read. The point is not proved
-    /// complete.
+        "add a source that contains the link targets, or exclude the links. skipped.txt in the \
+         agent's state_dir lists them";
+    /// Files were backed up without their extended attributes, which could not be read. The backup is
+    /// incomplete.
     ATTRIBUTES_UNREADABLE = "source-attributes-unreadable", Warning, ByItself,
-        "let the agent's user read them; skipped.txt in the agent's state_dir names the files";
-    /// Pipes, sockets or devices are left out. Nothing can be backed up of them.
+        "give the agent's user permission to read the attributes. skipped.txt in the agent's \
+         state_dir lists the files";
+    /// FIFOs, sockets or devices were skipped because they cannot be backed up.
     SPECIAL_FILE = "source-special-file", Info, ByItself,
-        "exclude them to silence this; skipped.txt in the agent's state_dir names them";
+        "exclude the files to clear this finding. skipped.txt in the agent's state_dir lists them";
 }

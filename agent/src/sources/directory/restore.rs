@@ -212,7 +212,10 @@ impl Files<'_> {
         let noted = tree.as_ref().map(|tree| (tree.excuses(), tree.read_back()));
         let compared = self.compare_with(noted.unwrap_or_default(), run).await;
         if let Some(tree) = tree {
-            self.point.env().blocking("shut directories", move || tree.shut()).await??;
+            self.point
+                .env()
+                .blocking("restore directory permissions", move || tree.shut())
+                .await??;
         }
         compared
     }
@@ -261,12 +264,12 @@ const fn difference(observed: Observed, parent_only: bool) -> Option<&'static st
         Observed::Same => None,
         // Its own attributes were not asked for.
         Observed::Attributes | Observed::Times | Observed::EmptyTarget if parent_only => None,
-        Observed::Absent => Some("it is not there"),
+        Observed::Absent => Some("missing"),
         Observed::Content => Some("content differs"),
         Observed::Attributes | Observed::EmptyTarget => Some("attributes differ"),
-        Observed::Times | Observed::RoundedTime => Some("times differ"),
-        Observed::Unreadable => Some("it may not be read to be compared"),
-        Observed::Other | Observed::FullDirectory | Observed::Special => Some("of another kind"),
+        Observed::Times | Observed::RoundedTime => Some("timestamps differ"),
+        Observed::Unreadable => Some("cannot be compared: no read permission"),
+        Observed::Other | Observed::FullDirectory | Observed::Special => Some("file type differs"),
     }
 }
 

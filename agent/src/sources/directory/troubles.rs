@@ -6,7 +6,7 @@ use crate::sources::{Details, Trouble};
 /// A fifo, socket or device: such things are not backed up.
 pub(super) const SPECIAL: Trouble = Trouble::new(&Details {
     finding: &finding::SPECIAL_FILE,
-    words: ["fifo, socket or device is left out", "fifos, sockets or devices are left out"],
+    words: ["FIFO, socket or device was skipped", "FIFOs, sockets or devices were skipped"],
     unproved: None,
     is_there: false,
 });
@@ -14,8 +14,8 @@ pub(super) const SPECIAL: Trouble = Trouble::new(&Details {
 pub(super) const ATTRIBUTES_UNREADABLE: Trouble = Trouble::new(&Details {
     finding: &finding::ATTRIBUTES_UNREADABLE,
     words: [
-        "item was kept without its extended attributes",
-        "items were kept without their extended attributes",
+        "item was backed up without its extended attributes",
+        "items were backed up without their extended attributes",
     ],
     unproved: Some("with unreadable attributes"),
     is_there: false,
@@ -24,8 +24,8 @@ pub(super) const ATTRIBUTES_UNREADABLE: Trouble = Trouble::new(&Details {
 pub(super) const LINK_OUTSIDE: Trouble = Trouble::new(&Details {
     finding: &finding::LINKS_OUTSIDE,
     words: [
-        "link leads out of the source: points have the link, and not what it leads to",
-        "links lead out of the source: points have the links, and not what they lead to",
+        "symlink points outside the source: backups contain the link but not its target",
+        "symlinks point outside the source: backups contain the links but not their targets",
     ],
     unproved: None,
     is_there: false,

@@ -50,16 +50,15 @@ pub enum ApiFailure {
         problem: String,
     },
     /// The server does not answer.
-    #[error("the API server does not answer: {0}")]
+    #[error("cannot reach the API server: {0}")]
     OutOfReach(String),
     /// The credentials are not accepted.
-    #[error(
-        "the API server does not accept these credentials ({0}): renew the token or certificate"
-    )]
+    #[error("the API server rejected the credentials ({0}): renew the token or certificate")]
     Unauthenticated(String),
     /// The account lacks a right.
     #[error(
-        "the account may not {verb} {resource}: grant it; `strongroom agent rbac` prints what is needed"
+        "no permission to {verb} {resource}: grant it; `strongroom agent rbac` prints the \
+         required RBAC rules"
     )]
     Forbidden {
         /// The verb.
@@ -74,16 +73,16 @@ pub enum ApiFailure {
     #[error("{0}")]
     Conflict(String),
     /// A list's token or a watch's version is too old.
-    #[error("the version is too old")]
+    #[error("the resource version is too old")]
     Gone,
     /// The object is refused as it is.
     #[error("{0}")]
     Invalid(String),
     /// The server could not do it.
-    #[error("the API server failed: {0}")]
+    #[error("the API server returned an error: {0}")]
     Failed(String),
     /// The answer is not what the API promises.
-    #[error("the API server's answer makes no sense: {0}")]
+    #[error("invalid response from the API server: {0}")]
     Answer(String),
 }
 
@@ -108,7 +107,8 @@ impl ApiFailure {
     pub const fn remedy(&self) -> Option<&'static str> {
         match self.code() {
             Code::Unavailable => Some(
-                "see with `kubectl version` that the cluster's API server answers, and which one the kubeconfig names",
+                "check that the kubeconfig names the right cluster, and run `kubectl version` to \
+                 test the connection",
             ),
             _ => None,
         }
@@ -136,7 +136,7 @@ impl ApiFailure {
 }
 
 /// Of the server, or of one behind it that serves a kind.
-const SLOW: &str = "no answer in 60 s";
+const SLOW: &str = "timed out after 60 s";
 /// The words of the API server's library for merging: a list has the same key twice, as its schema does not
 /// want it and the server takes it all the same; or the schema does not have a field, which is dropped
 /// otherwise.
@@ -207,7 +207,7 @@ impl Api {
                 (read, name, proxy.map_err(|problem| config(&what, problem))?, what)
             }
             Found::Pod => {
-                let what = "this pod's account (no kubeconfig is given)".to_owned();
+                let what = "the pod's ServiceAccount (no kubeconfig is set)".to_owned();
                 let read = ::kube::Config::incluster();
                 let read = read.map_err(|error| config(&what, chain(&error)))?;
                 (read, "in-cluster".to_owned(), None, what)
@@ -311,7 +311,7 @@ impl Api {
         // Who is throttled once, or asks while another member of the server's store takes over, asks again.
         let soon = Self { tries_max: SOON_TRIES_MAX, ..self.clone() };
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, ask(&soon)).await;
-        answer.map_err(|_| ApiFailure::OutOfReach("no answer in 10 s".to_owned()))?
+        answer.map_err(|_| ApiFailure::OutOfReach("timed out after 10 s".to_owned()))?
     }
 
     /// One object of a namespace, if it is there. `version` is as in `apiVersion`.
@@ -341,7 +341,7 @@ impl Api {
         let found: Value = self.ask(&asked, get).await?;
         let uid = found["metadata"]["uid"].as_str().filter(|uid| !uid.is_empty());
         uid.map(str::to_owned)
-            .ok_or_else(|| ApiFailure::Answer("kube-system has no uid".to_owned()))
+            .ok_or_else(|| ApiFailure::Answer("the kube-system namespace has no UID".to_owned()))
     }
 }
 
@@ -476,10 +476,10 @@ mod tests {
             assert_eq!((failure.may_pass(), failure.code()), (again, expected), "{code} {message}");
         }
         let forbidden = refused(403, missing, 0).failure.to_string();
-        assert!(forbidden.contains("may not list secrets"), "{forbidden}");
+        assert!(forbidden.contains("no permission to list secrets"), "{forbidden}");
         let missing = missing.replace("list", "create");
         let forbidden = refused(403, &missing, 0).failure.to_string();
-        assert!(forbidden.contains("may not create secrets"), "{forbidden}");
+        assert!(forbidden.contains("no permission to create secrets"), "{forbidden}");
         assert_eq!(refused(429, "", 7).after, Some(Duration::from_secs(7)));
         assert_eq!(refused(429, "", 0).after, None);
     }

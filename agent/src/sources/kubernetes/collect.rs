@@ -100,7 +100,7 @@ impl Collector<'_> {
         let mut collecting = stream::iter(collecting).buffer_unordered(KINDS_AT_ONCE);
         while let Some(collected) = collecting.next().await {
             let (kind, entries) = collected
-                .map_err(|_| ApiFailure::Failed("a list ended without a word".to_owned()))?;
+                .map_err(|_| ApiFailure::Failed("a list task ended without a result".to_owned()))?;
             match entries {
                 Ok(entries) => found.entries.extend(entries),
                 Err(ApiFailure::NotFound) => vanished.push(kind),
@@ -176,7 +176,7 @@ impl Collector<'_> {
     }
 
     fn note(&self, found: &mut Inventory, trouble: Trouble, kind: &str, why: &str) {
-        tracing::warn!(source = self.source, kind, why, "not listed");
+        tracing::warn!(source = self.source, kind, why, "cannot list kind");
         found.note_kind(trouble, kind, why);
     }
 
@@ -199,7 +199,7 @@ async fn collect_versions(
     let kinds = held.lock().unwrap_or_else(PoisonError::into_inner).kinds.clone();
     for other in versions::others(api, &kinds, kind).await {
         if let Ok(entries) = collect_kind(api, policy, &other, held).await {
-            tracing::warn!(kind = %kind.name, version = other.version, %failure, "read as it is stored");
+            tracing::warn!(kind = %kind.name, version = other.version, %failure, "conversion failed; reading the kind in another API version");
             held.lock().unwrap_or_else(PoisonError::into_inner).kinds.choose(other);
             return Ok(entries);
         }

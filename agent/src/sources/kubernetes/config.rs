@@ -80,7 +80,7 @@ const fn follows() -> bool {
 fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     let mut keys: Keys = table.keys()?;
     if keys.context.is_some() && keys.kubeconfig.is_none() {
-        table.problem("context", "it needs a kubeconfig: add one");
+        table.problem("context", "requires `kubeconfig`: set it, or remove `context`");
     }
     let kubeconfig = keys.kubeconfig.map(|path| table.base.join(path));
     let connection = Connection { kubeconfig, context: keys.context };

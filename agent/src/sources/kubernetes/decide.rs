@@ -26,16 +26,17 @@ pub(crate) enum Found {
 /// What to do with one object, and why in words.
 pub(crate) const fn decide(found: Found, policy: Policy) -> (Action, &'static str) {
     match (found, policy) {
-        (Found::Absent, _) => (Action::Create, "nothing is there"),
-        (Found::Same, _) => (Action::Unchanged, "already as it was"),
-        (Found::Ending, _) => {
-            (Action::Refused, "it is being deleted: let that end, then restore again")
-        }
-        (Found::Different, Policy::Skip) => (Action::Skip, "it is different"),
+        (Found::Absent, _) => (Action::Create, "does not exist"),
+        (Found::Same, _) => (Action::Unchanged, "matches the backup"),
+        (Found::Ending, _) => (
+            Action::Refused,
+            "is being deleted: wait for the deletion to finish, then restore again",
+        ),
+        (Found::Different, Policy::Skip) => (Action::Skip, "differs from the backup"),
         (Found::Different, Policy::Overwrite | Policy::Recreate) => {
-            (Action::Overwrite, "it is different")
+            (Action::Overwrite, "differs from the backup")
         }
-        (Found::Different, Policy::Fail) => (Action::Conflict, "it is different"),
+        (Found::Different, Policy::Fail) => (Action::Conflict, "differs from the backup"),
     }
 }
 
@@ -194,7 +195,7 @@ fn walk(left: &Value, right: &Value, path: &mut String, found: &mut Vec<String>,
         return;
     }
     let (Value::Object(left), Value::Object(right)) = (left, right) else {
-        found.push(if path.is_empty() { "all of it".to_owned() } else { path.clone() });
+        found.push(if path.is_empty() { "the entire object".to_owned() } else { path.clone() });
         return;
     };
     let keys: std::collections::BTreeSet<&String> = left.keys().chain(right.keys()).collect();

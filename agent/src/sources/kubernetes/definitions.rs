@@ -12,8 +12,7 @@ use super::kinds::Kinds;
 use super::name::KindName;
 
 /// Why a kind is not read that a definition promises.
-pub(crate) const NOT_SERVED: &str =
-    "its definition is established, and the server does not serve it";
+pub(crate) const NOT_SERVED: &str = "its CRD is established, but the API server does not serve it";
 
 /// What definitions say of kinds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

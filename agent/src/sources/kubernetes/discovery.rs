@@ -20,8 +20,9 @@ pub(super) async fn groups(api: &Api) -> Result<Vec<APIGroupDiscovery>, ApiFailu
     for root in ["/api", "/apis"] {
         let found = ask(api, root).await?;
         if found["kind"] == "APIGroupDiscoveryList" {
-            let list: APIGroupDiscoveryList = serde_json::from_value(found)
-                .map_err(|_| ApiFailure::Answer(format!("what it says of {root}")))?;
+            let list: APIGroupDiscoveryList = serde_json::from_value(found).map_err(|_| {
+                ApiFailure::Answer(format!("cannot parse the discovery document at {root}"))
+            })?;
             groups.extend(list.items);
         } else {
             groups.extend(older(api, root, &found).await?);

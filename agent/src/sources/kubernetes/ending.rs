@@ -49,7 +49,7 @@ pub(crate) fn reasons(objects: &[Kept<'_>]) -> Vec<Option<&'static str>> {
         if claim.is_some_and(|claim| known.contains(&claim) && !ending.contains(&claim)) {
             continue;
         }
-        *reason = Some("it was being deleted when the point was made");
+        *reason = Some("it was being deleted at the time of the backup");
         if object.name.kind.is("", "Namespace") {
             namespaces.insert(object.name.name.as_str());
         }
@@ -65,11 +65,11 @@ pub(crate) fn reasons(objects: &[Kept<'_>]) -> Vec<Option<&'static str>> {
             let namespace = object.name.namespace.as_deref();
             let is_within = namespace.is_some_and(|namespace| namespaces.contains(namespace));
             *reason = Some(if is_within {
-                "its namespace was being deleted when the point was made"
+                "its namespace was being deleted at the time of the backup"
             } else if kinds.contains(&object.name.kind) {
-                "the definition of its kind was being deleted when the point was made"
+                "its CRD was being deleted at the time of the backup"
             } else if are_all_among(object.owners, &owners) {
-                "its owner was being deleted when the point was made"
+                "its owner was being deleted at the time of the backup"
             } else {
                 continue;
             });
@@ -148,7 +148,7 @@ mod tests {
             ("core/ConfigMap/shop/leaves", leaves, true, "it was"),
             ("core/Secret/shop/left", owned(json!([owner("ConfigMap", "leaves")])), false, ""),
             (definition, boats, true, "it was"),
-            ("example.com/Boat/shop/one", json!({}), false, "the definition"),
+            ("example.com/Boat/shop/one", json!({}), false, "its CRD"),
             ("core/PersistentVolumeClaim/shop/data", json!({}), false, ""),
             // Whoever deletes a volume that is in use waits for that to end.
             ("core/PersistentVolume/used", volume("data"), true, ""),

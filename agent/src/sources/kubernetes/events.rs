@@ -52,7 +52,7 @@ pub(crate) async fn watch(
         .map_err(|error| ApiFailure::Invalid(error.to_string()))?;
     let events = api.client().request_events::<Value>(request);
     let begun = tokio::time::timeout(BEGIN_MAX, events).await;
-    let silent = || ApiFailure::OutOfReach("a watch is silent".to_owned());
+    let silent = || ApiFailure::OutOfReach("the watch stopped receiving events".to_owned());
     let events = begun.map_err(|_| silent())?.map_err(|error| failure_of(error, &asked))?;
     futures::pin_mut!(events);
     loop {

@@ -46,12 +46,14 @@ pub(super) fn find(
     match at_home.filter(|path| path.exists()) {
         Some(path) => Ok(Found::Files(vec![path])),
         None => Err(ApiFailure::Config {
-            what: "the account of a pod".to_owned(),
+            what: "in-cluster credentials".to_owned(),
             problem: match by_hand {
                 true => {
-                    "no kubeconfig is given, ~/.kube/config is not there, and this runs in no pod"
+                    "no kubeconfig is set, ~/.kube/config does not exist, and strongroom is not \
+                     running in a pod"
                 }
-                false => "no kubeconfig is given, and this runs in no pod: name one in the config",
+                false => "no kubeconfig is set, and the agent is not running in a pod: set `kubeconfig` in \
+                    agent.toml",
             }
             .to_owned(),
         }),
@@ -83,7 +85,7 @@ fn at_home(path: PathBuf, home: Option<&Path>) -> PathBuf {
 /// Reads and merges them; with their names, for people.
 pub(super) fn read(files: &[PathBuf]) -> Result<(Kubeconfig, String), ApiFailure> {
     let shown: Vec<String> = files.iter().map(crate::shown::path).collect();
-    let what = format!("the kubeconfig {}", shown.join(" with "));
+    let what = format!("the kubeconfig {}", shown.join(" merged with "));
     let merge = |merged: Kubeconfig, path: &PathBuf| merged.merge(read_one(path)?);
     match files.iter().try_fold(Kubeconfig::default(), merge) {
         Ok(merged) => Ok((merged, what)),
@@ -100,7 +102,9 @@ fn read_one(path: &Path) -> Result<Kubeconfig, KubeconfigError> {
         return Kubeconfig::read_from(path);
     }
     let text = file_text(&bytes).map(Zeroizing::new);
-    Kubeconfig::from_yaml(&text.ok_or_else(|| unreadable(std::io::Error::other("it is not text")))?)
+    Kubeconfig::from_yaml(
+        &text.ok_or_else(|| unreadable(std::io::Error::other("not a text file")))?,
+    )
 }
 
 /// Loads a PEM file that a kubeconfig names into its `-data` field, so that the library does not read it without
@@ -136,7 +140,7 @@ pub(super) fn settle(
     if let Some(user) = &user {
         let found = file.auth_infos.iter_mut().find(|named| named.name == *user);
         let found = found.ok_or_else(|| {
-            format!("the user {user:?} of its context {wanted:?} is in none of its files")
+            format!("context {wanted:?} refers to user {user:?}, which is not defined")
         })?;
         if let Some(info) = &mut found.auth_info {
             embed_pem(info.client_certificate.as_deref(), &mut info.client_certificate_data)?;
@@ -216,11 +220,11 @@ mod tests {
 
         // Without one.
         let refused = found(None, true, &home).unwrap_err();
-        assert!(refused.contains("~/.kube/config is not there"), "{refused}");
+        assert!(refused.contains("~/.kube/config does not exist"), "{refused}");
         std::fs::write(at(DEFAULT), "").unwrap();
         assert_eq!(found(None, true, &home), Ok(Found::Files(vec![at(DEFAULT)])));
         let refused = found(None, false, &home).unwrap_err();
-        assert!(refused.contains("name one in the config"), "{refused}");
+        assert!(refused.contains("set `kubeconfig` in agent.toml"), "{refused}");
         let pod = [home[0], (POD, "10.0.0.1")];
         for none in [None, Some("")] {
             assert_eq!(found(none, true, &pod), Ok(Found::Pod));
@@ -260,6 +264,6 @@ mod tests {
         assert!(!settled(alone, ", user: u", true).unwrap().1);
         assert!(settled(alone, ", user: u", false).unwrap().1);
         let refused = settled(alone, ", user: v", true).unwrap_err();
-        assert!(refused.contains("the user \"v\" of its context \"x\""), "{refused}");
+        assert!(refused.contains("context \"x\" refers to user \"v\""), "{refused}");
     }
 }

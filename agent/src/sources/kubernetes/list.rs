@@ -174,9 +174,7 @@ impl Lister {
             }
             let asked = match self.ahead.take() {
                 Some(ahead) => ahead.await.unwrap_or_else(|_| {
-                    Err(ApiFailure::Failed(
-                        "the request for a page ended without a word".to_owned(),
-                    ))
+                    Err(ApiFailure::Failed("a page request ended without a result".to_owned()))
                 }),
                 None => self.question.clone().ask(std::mem::take(&mut self.spare)).await,
             };
@@ -184,7 +182,7 @@ impl Lister {
                 Ok(answer) => answer,
                 Err(ApiFailure::Gone) if self.begun && self.restarts < RESTARTS_MAX => {
                     let resource = self.question.kind.resource();
-                    tracing::info!(resource, "a list's token expired: begun anew");
+                    tracing::info!(resource, "continue token expired; restarting the list");
                     self.restarts += 1;
                     self.begin_anew();
                     self.question.limit = (self.restarts < RESTARTS_MAX).then_some(self.limit);
@@ -202,7 +200,7 @@ impl Lister {
                     let resource = self.question.kind.resource();
                     tracing::info!(
                         resource,
-                        "the binary form has something new: begun anew in JSON"
+                        "protobuf response has unknown fields; restarting the list in JSON"
                     );
                     self.question.schema = None;
                     self.begin_anew();
@@ -226,7 +224,7 @@ impl Lister {
         each: &mut impl FnMut(Listed),
     ) -> Result<(), ApiFailure> {
         let text = std::str::from_utf8(answer)
-            .map_err(|_| ApiFailure::Answer("it is no text".to_owned()))?;
+            .map_err(|_| ApiFailure::Answer("not valid UTF-8".to_owned()))?;
         let head = head(text);
         if let Some(head) = &head {
             self.note(head);

@@ -65,7 +65,7 @@ pub(crate) fn namespaces(kind: &KindName, object: &mut Value, names: &Names) -> 
         object["data"] = data;
     }
     if is_helms {
-        told.left.push("data.release, which is Helm's own record".to_owned());
+        told.left.push("data.release (Helm's release record)".to_owned());
     }
     told
 }
@@ -157,7 +157,7 @@ impl Walk<'_> {
             return;
         }
         if is_certified(text, self.names) {
-            self.told.left.push(format!("{path} (a certificate, which has to be issued anew)"));
+            self.told.left.push(format!("{path} (a certificate that must be reissued)"));
         }
         let is_name = self.is_name(key, path) && is_list(text);
         let may_be_name = self.may_be_name(key, path);

@@ -32,7 +32,7 @@ pub(super) fn of(
     let is_known =
         |proxy: &Intercept| !proxy.uri().scheme_str().unwrap_or("").starts_with("socks4");
     found.filter(is_known).map(Some).ok_or_else(|| {
-        format!("the proxy of {whose} has to be http://, https:// or socks5:// and an address")
+        format!("the proxy of {whose} must be an http://, https:// or socks5:// URL")
     })
 }
 

@@ -87,7 +87,8 @@ impl OwnSecret {
     /// Changes what it holds, and makes it where it is not there. `change` is asked again where somebody else was
     /// faster, or an answer was lost: done twice it must do the same as once.
     pub(crate) async fn update(&self, change: impl Fn(&mut Data)) -> Result<(), ApiFailure> {
-        let mut last = ApiFailure::Conflict("it is changed all the time".to_owned());
+        let mut last =
+            ApiFailure::Conflict("the Secret keeps being modified concurrently".to_owned());
         for _ in 0..TRIES_MAX {
             let found = self.get().await?;
             let is_new = found.is_none();
@@ -116,7 +117,7 @@ impl OwnSecret {
             match written {
                 Ok(_) => return Ok(()),
                 Err(ApiFailure::NotFound) if is_new => {
-                    let problem = "its namespace is not there: make it first";
+                    let problem = "its namespace does not exist: create it first";
                     return Err(ApiFailure::Invalid(problem.to_owned()));
                 }
                 // There since it was not, changed, or gone.

@@ -34,14 +34,14 @@ const SINGLE_MAX: u64 = 32;
 /// After so many failures in a row the others of a kind are not asked for: each would take its minutes.
 const FAILED_MAX: u64 = 3;
 /// Nobody knows whether such a kind has objects.
-pub(crate) const NOT_FOUND: &str = "the server says that it serves this kind, and does not find it";
+pub(crate) const NOT_FOUND: &str =
+    "the API server advertises this kind but returns Not Found for it";
 /// A kind that was named when the backup began and is not served when it is listed.
-pub(super) const WENT_AWAY: &str =
-    "its definition was deleted while the cluster was read, and its objects with it";
+pub(super) const WENT_AWAY: &str = "its CRD and objects were deleted during the backup";
 pub(super) const ANOTHER_VERSION: &str =
-    "it is served in another version since the backup began, which the next one asks for";
+    "its served API version changed during the backup; the next backup uses the new version";
 /// An aggregated API whose server is down: nobody knows which objects it has.
-pub(crate) const SILENT: &str = "the server behind this group does not answer";
+pub(crate) const SILENT: &str = "the API server for this group does not respond";
 
 /// A Kubernetes cluster.
 pub struct KubernetesSource {
@@ -287,7 +287,7 @@ impl KubernetesSource {
         if matches!(served, Ok((false, _))) {
             tracing::warn!(
                 source = self.name, kind = %kind.name,
-                "the kind went away between listing and reading, and its objects with it"
+                "the kind and its objects were deleted between listing and reading"
             );
             self.with_held(|held| held.gone.insert(kind.name.clone(), (count, true)));
             return ReadError::Because(KIND_VANISHED);
@@ -302,11 +302,11 @@ impl KubernetesSource {
             Ok((kind, object)) => Ok(form(self.policy(), &kind, &name, object)),
             Err(ApiFailure::NotFound) => Err(self.vanished(&kind).await),
             Err(failure) if self.api.is_away(&failure).await => {
-                tracing::warn!(source = self.name, %failure, "nothing more can be read");
+                tracing::warn!(source = self.name, %failure, "API server is unreachable; cannot read the remaining objects");
                 Err(ReadError::OutOfReach)
             }
             Err(failure) => {
-                tracing::warn!(source = self.name, kind = %kind.name, %failure, "not read");
+                tracing::warn!(source = self.name, kind = %kind.name, %failure, "cannot read object");
                 let kind = if failure.is_failed() { ErrorKind::TimedOut } else { ErrorKind::Other };
                 Err(ReadError::Unreadable(kind))
             }

@@ -54,10 +54,8 @@ fn tell(Differing { item, contents, is_key }: &Differing) -> Told {
     }
     match lines.is_empty() {
         false => Told::of(lines),
-        true if has_other_managers => {
-            Told::noted(Likeness::Restless, "only who owns its fields differs")
-        }
-        true => Told::noted(Likeness::Differs, "the same fields, written otherwise"),
+        true if has_other_managers => Told::noted(Likeness::Restless, "only managedFields differ"),
+        true => Told::noted(Likeness::Differs, "same fields, different serialization"),
     }
 }
 

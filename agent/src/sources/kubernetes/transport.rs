@@ -109,7 +109,7 @@ impl TokenFile {
         let failed = |error| AuthError::ReadTokenFile(error, path.to_owned());
         let token = InputLimit::CREDENTIAL.read_text(path).map_err(failed)?;
         if token.trim().is_empty() {
-            return Err(failed(io::Error::other("it is empty")));
+            return Err(failed(io::Error::other("the file is empty")));
         }
         bearer(&token)
     }
@@ -203,7 +203,7 @@ pub(super) async fn request_bytes(
 
 /// It answers, and not to the end. That may be so of one kind alone, whose server stands behind it.
 fn cut_off() -> ::kube::Error {
-    let status = Status::failure("the answer was cut off", "").with_code(502);
+    let status = Status::failure("the response was truncated", "").with_code(502);
     ::kube::Error::Api(Box::new(status))
 }
 

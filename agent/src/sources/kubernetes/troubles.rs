@@ -8,10 +8,10 @@ use crate::sources::{Details, Trouble};
 pub(super) const FORBIDDEN: Trouble = Trouble::new(&Details {
     finding: &finding::FORBIDDEN,
     words: [
-        "kind of objects may not be listed or watched by the agent's account: the newest point has \
-         one that it cannot list as the one before",
-        "kinds of objects may not be listed or watched by the agent's account: the newest point has \
-         those that it cannot list as the one before",
+        "kind cannot be listed or watched with the agent's RBAC permissions; if it cannot be \
+         listed, the newest backup keeps its objects from the previous backup",
+        "kinds cannot be listed or watched with the agent's RBAC permissions; for those that \
+         cannot be listed, the newest backup keeps the objects from the previous backup",
     ],
     unproved: Some("kinds forbidden"),
     is_there: true,
@@ -20,10 +20,9 @@ pub(super) const FORBIDDEN: Trouble = Trouble::new(&Details {
 pub(super) const KIND_VANISHED: Trouble = Trouble::new(&Details {
     finding: &finding::KIND_VANISHED,
     words: [
-        "kind, or an object of one, went away with its definition while the source was read, and is \
-         not in the newest point",
-        "kinds, or objects of them, went away with their definition while the source was read, and are \
-         not in the newest point",
+        "kind or object was deleted with its CRD during the backup, and is not in the newest backup",
+        "kinds or objects were deleted with their CRDs during the backup, and are not in the \
+         newest backup",
     ],
     unproved: Some("vanished with their kind"),
     is_there: false,

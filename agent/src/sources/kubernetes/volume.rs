@@ -38,11 +38,13 @@ pub(crate) fn keep(
     // Of both the policy is the same, unless only the one that is there keeps the data.
     if !given::keep_data(kind, &mut kept) && given::keep_data(kind, &mut keeping) {
         if is_named {
-            notes.push("its policy was Retain, and is what the point has again".to_owned());
+            notes.push(
+                "its reclaim policy changes from Retain to the policy in the backup".to_owned(),
+            );
         } else {
             *wanted = keeping;
-            let why = "the point has one by which its data is deleted with it";
-            notes.push(format!("it keeps its policy Retain: {why}"));
+            let why = "the policy in the backup would delete the data with the volume";
+            notes.push(format!("keeps the reclaim policy Retain: {why}"));
         }
     }
     notes
@@ -62,7 +64,7 @@ fn take_over(
     }
     let was = std::mem::replace(wanted, there.into());
     let was = was.as_str().unwrap_or_default();
-    Some(format!("it keeps its size of {there}, where the point has {was}"))
+    Some(format!("keeps its current size of {there}; the backup has {was}"))
 }
 
 /// How much a quantity is, as Kubernetes writes it.

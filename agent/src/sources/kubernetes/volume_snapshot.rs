@@ -85,12 +85,11 @@ pub(crate) enum Way {
     Left(&'static str),
 }
 
-const UNKNOWN: &str = "the point does not say which snapshot the storage has of it, and one that is made anew holds \
-                       what its claim has today";
-const BOUND: &str = "its VolumeSnapshotContent is still there, bound to the one that is gone: set its deletionPolicy \
-                     to Retain, delete it, and restore both";
+const UNKNOWN: &str = "the backup does not record its storage snapshot, and recreating it would snapshot the PVC's current data";
+const BOUND: &str = "its VolumeSnapshotContent still exists and is bound to the deleted VolumeSnapshot: set its \
+    deletionPolicy to Retain, delete it, and restore both";
 const ORPHAN: &str =
-    "its VolumeSnapshot is there, and takes no other one: delete that, and restore both";
+    "its VolumeSnapshot exists and cannot be rebound: delete the VolumeSnapshot, and restore both";
 
 /// The ways of a VolumeSnapshot that was taken and of its content, by what is there of each. `content`: whether the
 /// point has one that says what the storage has, and what is there of it.

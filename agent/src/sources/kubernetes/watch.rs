@@ -210,7 +210,7 @@ impl Follower {
                         () = token.cancelled() => {}
                     }
                 };
-                env.spawn.task("follow a kind", Box::pin(task));
+                env.spawn.task("watch a kind", Box::pin(task));
             }
             let changed = self.mirror.kinds_changed.notified();
             let is_told = if hears_of_kinds && unserved.is_empty() {
@@ -339,7 +339,7 @@ impl Follower {
                 }
                 Err(failure @ ApiFailure::Forbidden { .. }) => {
                     // It can be listed, which is not to be done all the time.
-                    tracing::warn!(source = self.source, kind = %kind.name, %failure, "not followed");
+                    tracing::warn!(source = self.source, kind = %kind.name, %failure, "cannot watch kind");
                     self.mirror.unwatched(&kind.name, failure.to_string());
                     tokio::time::sleep(PAUSE_LONG).await;
                     return;
@@ -426,7 +426,7 @@ impl Follower {
         failure: &ApiFailure,
         ear: &Ear<'_>,
     ) -> Option<Duration> {
-        tracing::warn!(source = self.source, kind = %kind.name, %failure, "not followed");
+        tracing::warn!(source = self.source, kind = %kind.name, %failure, "cannot watch kind");
         if api.is_away(failure).await {
             return Some(self.note_silence(failure, ear.is_deaf()));
         }

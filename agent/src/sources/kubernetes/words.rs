@@ -21,11 +21,11 @@ pub(super) fn of_client(error: &::kube::Error) -> String {
         E::HyperError(error) => chain(error),
         E::ReadEvents(error) => chain(error),
         E::InferKubeconfig(error) => of_kubeconfig(error),
-        E::RustlsTls(_) => "its certificates or its key cannot be used".to_owned(),
+        E::RustlsTls(_) => "invalid TLS certificates or key".to_owned(),
         E::SerdeError(error) => {
-            format!("the answer makes no sense in line {}, column {}", error.line(), error.column())
+            format!("invalid response at line {}, column {}", error.line(), error.column())
         }
-        _ => "the request could not be made".to_owned(),
+        _ => "cannot send the request".to_owned(),
     }
 }
 
@@ -44,25 +44,27 @@ fn login<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e AuthError> {
 fn of_login(error: &AuthError) -> String {
     match error {
         AuthError::AuthExecStart(error) => {
-            format!("the login command of the kubeconfig cannot be run: {error}")
+            format!("cannot run the kubeconfig's credential plugin: {error}")
         }
         // Its name alone: arguments, environment and output may hold secrets.
         AuthError::AuthExecRun { cmd, out } => {
             let name = std::path::Path::new(cmd).file_name().unwrap_or_default();
             let name = name.to_string_lossy();
-            format!("the login command {name} of the kubeconfig failed ({})", out.status)
+            format!("the kubeconfig's credential plugin {name} failed ({})", out.status)
         }
         AuthError::AuthExecParse(_) | AuthError::ExecPluginFailed => {
-            "the login command of the kubeconfig printed no credentials".to_owned()
+            "the kubeconfig's credential plugin returned no credentials".to_owned()
         }
-        AuthError::MissingCommand => "the kubeconfig names no login command".to_owned(),
+        AuthError::MissingCommand => {
+            "the kubeconfig's credential plugin has no `command`".to_owned()
+        }
         AuthError::ReadTokenFile(error, path) => {
-            format!("the token file {} cannot be read: {error}", crate::shown::path(path))
+            format!("cannot read the token file {}: {error}", crate::shown::path(path))
         }
         AuthError::InvalidBasicAuth(_) | AuthError::InvalidBearerToken(_) => {
-            "the token or password has characters that cannot be sent".to_owned()
+            "the token or password contains invalid characters".to_owned()
         }
-        _ => "the login of the kubeconfig failed".to_owned(),
+        _ => "cannot authenticate with the kubeconfig's credentials".to_owned(),
     }
 }
 
@@ -74,12 +76,16 @@ pub(super) fn of_kubeconfig(error: &KubeconfigError) -> String {
         // Its own words show the lines around.
         E::Parse(error) => match error.location() {
             Some(place) => {
-                format!("it is no kubeconfig: see line {}, column {}", place.line(), place.column())
+                format!(
+                    "invalid kubeconfig syntax at line {}, column {}",
+                    place.line(),
+                    place.column()
+                )
             }
-            None => "it is no kubeconfig".to_owned(),
+            None => "invalid kubeconfig syntax".to_owned(),
         },
-        E::ParseProxyUrl(_) => "the proxy that it or HTTPS_PROXY names is no address".to_owned(),
-        E::ParseCertificates(_) => "its certificates cannot be read".to_owned(),
+        E::ParseProxyUrl(_) => "invalid proxy URL in the kubeconfig or HTTPS_PROXY".to_owned(),
+        E::ParseCertificates(_) => "cannot parse its certificates".to_owned(),
         E::CurrentContextNotSet
         | E::KindMismatch
         | E::ApiVersionMismatch
@@ -90,7 +96,7 @@ pub(super) fn of_kubeconfig(error: &KubeconfigError) -> String {
         | E::LoadCertificateAuthority(_)
         | E::LoadClientCertificate(_)
         | E::LoadClientKey(_) => chain(error),
-        _ => "it cannot be used".to_owned(),
+        _ => "invalid kubeconfig".to_owned(),
     }
 }
 
@@ -123,17 +129,14 @@ mod tests {
             )
         };
         for (user, expected) in [
-            (
-                exec("echo hunter2; exit 3"),
-                "login command sh of the kubeconfig failed (exit status: 3)",
-            ),
-            (exec("echo hunter2"), "printed no credentials"),
-            (exec("echo [hunter2"), "printed no credentials"),
+            (exec("echo hunter2; exit 3"), "credential plugin sh failed (exit status: 3)"),
+            (exec("echo hunter2"), "returned no credentials"),
+            (exec("echo [hunter2"), "returned no credentials"),
             ("{exec: {command: /none/hunter}}".to_owned(), "No such file"),
-            ("{token: \"hunter2\\u0001\"}".to_owned(), "cannot be sent"),
+            ("{token: \"hunter2\\u0001\"}".to_owned(), "invalid characters"),
             (
                 "{client-certificate-data: aHVudGVyMg==, client-key-data: aHVudGVyMg==}".to_owned(),
-                "cannot be used",
+                "invalid TLS certificates or key",
             ),
         ] {
             let words = of_client(&client(&user).await.err().expect("nobody can log in"));
@@ -145,7 +148,7 @@ mod tests {
         // The same while a token is renewed.
         let error = AuthError::AuthExec("hunter2".to_owned());
         let error = ::kube::Error::Service(BoxError::from(error));
-        assert_eq!(of_client(&error), "the login of the kubeconfig failed");
+        assert_eq!(of_client(&error), "cannot authenticate with the kubeconfig's credentials");
     }
 
     #[test]

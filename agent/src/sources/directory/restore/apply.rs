@@ -38,7 +38,7 @@ pub(super) async fn apply(
     });
     check_secrets(point, &work)?;
     let (begun, shared) = (work.clone(), target.clone());
-    env.blocking("make directories", move || {
+    env.blocking("create directories", move || {
         begun.make_directories(&shared)?;
         begun.write_small(&shared)
     })

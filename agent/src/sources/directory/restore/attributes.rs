@@ -55,12 +55,12 @@ pub(super) fn changes(there: &[Attribute], item: &Item, rights: Rights) -> Vec<S
         let found = there.iter().find(|found| found.name == wanted.name[..]);
         if found.is_none_or(|found| found.value != wanted.value[..]) {
             let name = String::from_utf8_lossy(&wanted.name);
-            changes.push(format!("extended attribute {name} is set"));
+            changes.push(format!("set extended attribute {name}"));
         }
     }
     for found in others(there, item, rights) {
         let name = String::from_utf8_lossy(&found.name);
-        changes.push(format!("extended attribute {name} is removed"));
+        changes.push(format!("remove extended attribute {name}"));
     }
     changes
 }

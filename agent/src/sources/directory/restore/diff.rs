@@ -126,9 +126,12 @@ fn describe(
     let mut changes = Vec::new();
     let mut text = None;
     match planned.reason {
-        Reason::Absent => changes.push(format!("{} is made", planned.kind)),
+        Reason::Absent => changes.push(format!("create {}", planned.kind)),
         Reason::ContentDiffers if item.kind == ItemKind::Symlink => {
-            changes.push(format!("now leads to {}", String::from_utf8_lossy(&item.link_target)));
+            changes.push(format!(
+                "link target becomes {}",
+                String::from_utf8_lossy(&item.link_target)
+            ));
         }
         Reason::ContentDiffers if is_secret(item) => {
             changes.push("secret content differs (not shown)".to_owned());

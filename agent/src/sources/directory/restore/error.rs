@@ -13,15 +13,15 @@ use crate::shown;
 pub enum DirectoryError {
     /// The point holds a path that could lead outside of the target.
     #[error(
-        "item {index} of the point has a path that could lead outside of the target: it is \
-         refused, and so is the restore"
+        "refusing to restore: item {index} of the backup has a path that could escape the target \
+         directory"
     )]
     UnsafeItem {
         /// Its place in the list.
         index: usize,
     },
     /// A newer program made it.
-    #[error("item {index} of the point is of a kind this program does not know: use a newer one")]
+    #[error("item {index} of the backup has an unsupported type: upgrade strongroom")]
     UnknownKind {
         /// Its place in the list.
         index: usize,
@@ -36,7 +36,7 @@ pub enum DirectoryError {
     },
     /// The target cannot be written.
     #[error(
-        "cannot {what} {}: {source}; start the restore again when this is mended",
+        "cannot {what} {}: {source}; fix the problem and run the restore again",
         shown::path(path)
     )]
     Write {
@@ -49,7 +49,7 @@ pub enum DirectoryError {
     },
     /// Somebody wrote to the target meanwhile.
     #[error(
-        "{} changed after the plan was made and was left as it is: start the restore again",
+        "{} changed after the restore was planned and was not overwritten: run the restore again",
         shown::path(path)
     )]
     TargetChanged {
@@ -58,8 +58,8 @@ pub enum DirectoryError {
     },
     /// Somebody wrote to the target meanwhile, and what was found could not be put back.
     #[error(
-        "{} changed after the plan was made; it could not be put back and is now {}: {source}; \
-         move it yourself, then start the restore again",
+        "{} changed after the restore was planned and could not be moved back from {}: {source}; \
+         move it back manually, then run the restore again",
         shown::path(path),
         shown::path(now)
     )]
@@ -72,7 +72,7 @@ pub enum DirectoryError {
         source: std::io::Error,
     },
     /// Another restore works on the target.
-    #[error("another restore into {} is under way", shown::path(path))]
+    #[error("another restore into {} is in progress", shown::path(path))]
     Busy {
         /// The target.
         path: PathBuf,

@@ -164,7 +164,7 @@ impl<'k> Observer<'k> {
         let Some(root) = &self.root else { return Ok(Vec::new()) };
         let (found, mut changes) = attribute_changes(root, path, item, self.rights)?;
         if !self.links_equal(item, &found) {
-            changes.push("made one file with its other names".to_owned());
+            changes.push("recreate the hard link".to_owned());
         }
         Ok(changes)
     }

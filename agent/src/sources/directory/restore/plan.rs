@@ -49,14 +49,14 @@ impl Reason {
     /// The words for people.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
-            Self::Absent => "nothing is there",
-            Self::Equal => "already as it was",
+            Self::Absent => "does not exist",
+            Self::Equal => "matches the backup",
             Self::ContentDiffers => "content differs",
             Self::AttributesDiffer => "attributes differ",
-            Self::OtherKind => "another kind of thing is there",
-            Self::DirectoryInTheWay => "a directory with contents is in the way",
-            Self::ParentInTheWay => "its directory is something else",
-            Self::Unreadable => "it may not be read, so it cannot be compared or kept",
+            Self::OtherKind => "file type differs",
+            Self::DirectoryInTheWay => "a non-empty directory exists at this path",
+            Self::ParentInTheWay => "its parent is not a directory",
+            Self::Unreadable => "no read permission, so it cannot be compared or saved",
         }
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn begin(excuses: &Excuses, owners: bool) -> Report {
     let (mut not_set, mut notes) = (Vec::new(), Vec::new());
     let (mut times_rounded, mut attributes_not_set) = (0, 0);
     if !owners {
-        notes.push("owners were left as they are: only root may set them".to_owned());
+        notes.push("file ownership was not restored: only root can change it".to_owned());
     }
     for (path, excuse) in excuses {
         times_rounded += u64::from(excuse.modified.is_some());
@@ -35,7 +35,7 @@ pub(super) fn begin(excuses: &Excuses, owners: bool) -> Report {
         ] {
             if is_so {
                 let path = String::from_utf8_lossy(path);
-                notes.push(format!("could not be set here: {what} of {}", plain(&path)));
+                notes.push(format!("could not restore {what}: {}", plain(&path)));
                 not_set.push(json!({ "path": path, "what": what }));
             }
         }
@@ -45,12 +45,11 @@ pub(super) fn begin(excuses: &Excuses, owners: bool) -> Report {
             1 => "1 modification time was".to_owned(),
             number => format!("{number} modification times were"),
         };
-        notes
-            .push(format!("{times} rounded by the file system there, as reading them back showed"));
+        notes.push(format!("{times} rounded by the target file system"));
     }
     if attributes_not_set > 0 {
         let attributes = count(attributes_not_set, "extended attribute");
-        notes.push(format!("{attributes} could not be set here"));
+        notes.push(format!("{attributes} could not be set"));
     }
     let details = [
         ("owners", json!(owners)),
@@ -80,9 +79,8 @@ mod tests {
         assert_eq!(
             report.notes,
             [
-                "could not be set here: owner of a\\u{1b}]0;title\\u{7}\\nrestored b@1 to /",
-                "2 modification times were rounded by the file system there, as reading them back \
-                 showed",
+                "could not restore owner: a\\u{1b}]0;title\\u{7}\\nrestored b@1 to /",
+                "2 modification times were rounded by the target file system",
             ]
         );
         assert_eq!(report.details["not_set"], json!([{ "path": evil, "what": "owner" }]));

@@ -40,7 +40,7 @@ pub(super) async fn make(
     let name = whole.file_name().unwrap_or_default();
     let file = SafetyFile::begin(point, directory, name, progress).await?;
     let (to, overwritten) = (to.to_owned(), overwritten(point, plan));
-    point.env().blocking("make a safety file", move || keep(file, &to, &overwritten)).await?
+    point.env().blocking("create a safety file", move || keep(file, &to, &overwritten)).await?
 }
 
 /// What will be overwritten, and whether the point holds it as a secret.
@@ -84,7 +84,7 @@ fn keep(
     // What cannot be kept may not be overwritten.
     let lost = output.troubles.iter().flatten().find(|(t, _)| *t != Trouble::CHANGED_WHILE_READ);
     if let Some((_, path)) = lost {
-        let why = std::io::Error::other("it cannot be read, so no safety copy can be made");
+        let why = std::io::Error::other("cannot create a safety copy of an unreadable file");
         return Err(unreadable(to, path, why).into());
     }
     let items = || output.harvests.iter().flat_map(|harvest| &harvest.items);

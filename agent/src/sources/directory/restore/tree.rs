@@ -114,7 +114,7 @@ impl Tree {
         random: &dyn Random,
     ) -> Result<Self, DirectoryError> {
         let write = |what, source| DirectoryError::Write { what, path: to.to_owned(), source };
-        std::fs::create_dir_all(to).map_err(|error| write("make the directory", error))?;
+        std::fs::create_dir_all(to).map_err(|error| write("create the directory", error))?;
         let root = Root::open(to).map_err(|error| write("open", error.into()))?;
         // Other errors are of file systems without locks: a restore does not wait for one.
         let locked = rustix::fs::flock(root.fd(), FlockOperation::NonBlockingLockExclusive);
@@ -168,7 +168,7 @@ impl Tree {
             Ok(raw) if self.is_kept(path, &raw, Kept::is) => Ok(()),
             Ok(_) => Err(self.changed(path)),
             Err(Errno::NOENT) => Ok(()),
-            Err(error) => Err(self.failed("look at", path)(error)),
+            Err(error) => Err(self.failed("stat", path)(error)),
         }
     }
 
@@ -206,7 +206,7 @@ impl Tree {
         item: Option<&Item>,
         replace: bool,
     ) -> Result<(), DirectoryError> {
-        let failed = self.failed("make the directory", path);
+        let failed = self.failed("create the directory", path);
         if path.is_empty() {
             // It was made when it was opened.
             return match item {
@@ -325,7 +325,7 @@ impl Tree {
     }
 
     fn remember(&self, file: &File, path: &[u8], item: &Item) -> Result<(), DirectoryError> {
-        let raw = rustix::fs::fstat(file).map_err(self.failed("look at", path))?;
+        let raw = rustix::fs::fstat(file).map_err(self.failed("stat", path))?;
         let found = crate::sources::directory::stat(&raw);
         let mut kept = Kept::of(&found);
         if item.hard_link.is_some() {
@@ -387,7 +387,7 @@ impl Tree {
         item: &Item,
         replace: bool,
     ) -> Result<(), DirectoryError> {
-        let failed = self.failed("make the link", path);
+        let failed = self.failed("create the link", path);
         let (parent, _) = self.parent(path)?;
         let temporary = self.temporary_name(path);
         rustix::fs::symlinkat(&item.link_target[..], &parent, &temporary[..]).map_err(failed)?;
@@ -448,7 +448,7 @@ impl Tree {
         path: &[u8],
         item: &Item,
     ) -> Result<(), DirectoryError> {
-        let failed = self.failed("set the times of", path);
+        let failed = self.failed("set the timestamps of", path);
         let flags = AtFlags::SYMLINK_NOFOLLOW;
         rustix::fs::utimensat(parent, name, &times(item), flags).map_err(&failed)?;
         let raw = rustix::fs::statat(parent, name, flags).map_err(failed)?;

@@ -37,7 +37,7 @@ pub(crate) fn check(
 ) -> Vec<Controller> {
     if !raw.is_empty() && !on_change {
         problems.push(
-            "sources.controllers: what is watched over has to be followed: remove on_change = false"
+            "sources.controllers: watching controllers requires on_change: remove on_change = false"
                 .to_owned(),
         );
     }
@@ -45,13 +45,13 @@ pub(crate) fn check(
     for raw in raw {
         if check_cluster_name(&raw.name).is_err() {
             problems.push(format!(
-                "sources.controllers.name: {:?}: use 1 to 63 lower-case letters, digits and hyphens",
+                "sources.controllers.name: {:?}: use 1 to 63 lowercase letters, digits and hyphens",
                 raw.name
             ));
         }
         if controllers.iter().any(|other| other.name == raw.name) {
             problems.push(format!(
-                "sources.controllers.name: two are called {:?}: give each its own name",
+                "sources.controllers.name: duplicate name {:?}: give each controller a unique name",
                 raw.name
             ));
         }
@@ -81,7 +81,7 @@ fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Controlle
             && (name.kind.is("apps", "Deployment") || name.kind.is("apps", "StatefulSet"))
     });
     let Some(workload) = workload else {
-        let words = "write apps/Deployment/NAMESPACE/NAME or apps/StatefulSet/NAMESPACE/NAME";
+        let words = "use apps/Deployment/NAMESPACE/NAME or apps/StatefulSet/NAMESPACE/NAME";
         problem("workload", format!("{:?}: {words}", raw.workload));
         return None;
     };
@@ -89,7 +89,10 @@ fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Controlle
     let known = raw.vendor.as_ref().and_then(|name| vendor::vendor(name, namespace));
     if let (Some(name), None) = (&raw.vendor, &known) {
         let known = vendor::KNOWN.join(", ");
-        problem("vendor", format!("{name:?} is unknown, known are {known}: name its objects"));
+        problem(
+            "vendor",
+            format!("unknown vendor {name:?}: use one of {known}, or set `objects` instead"),
+        );
     }
     let Vendor { objects, defaults, init_config, key_secret } = known.unwrap_or(Vendor {
         objects: Vec::new(),
@@ -107,13 +110,13 @@ fn check_one(raw: RawController, problems: &mut Vec<String>) -> Option<Controlle
     let defaults = patterns("defaults", raw.defaults.unwrap_or(defaults));
     let auto_restore = raw.auto_restore;
     if auto_restore == AutoRestore::OnEmpty && objects.is_empty() {
-        problem("objects", "auto_restore needs to know which objects: name them".to_owned());
+        problem("objects", "required by auto_restore: list the objects to restore".to_owned());
     }
     let mut object = |key: &str, given: Option<String>, known: String| {
         let text = given.unwrap_or(known);
         let name = object_name(&text);
         if name.is_none() && !text.is_empty() {
-            problem(key, format!("{text:?}: write it as core/Secret/NAMESPACE/NAME"));
+            problem(key, format!("{text:?}: use the form core/Secret/NAMESPACE/NAME"));
         }
         name
     };

@@ -170,7 +170,7 @@ async fn nodes(
     match listed {
         Ok(_) => Some(workload::nodes(&found)),
         Err(failure) => {
-            tracing::debug!(%failure, "a controller's pods are not known");
+            tracing::debug!(%failure, "cannot determine the controller's pods");
             None
         }
     }

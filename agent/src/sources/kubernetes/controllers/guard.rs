@@ -105,7 +105,7 @@ pub(crate) fn of_own_state(
     let guard = ControllerGuard::new(controller, connection, place, &mut begun, watch);
     let asking =
         watch.stop.clone().run_until_cancelled_owned(answer.keep(state, guard.seen.clone()));
-    watch.env.spawn.task("ask a controller", Box::pin(asking.map(drop)));
+    watch.env.spawn.task("query a controller", Box::pin(asking.map(drop)));
     Box::new(guard)
 }
 
@@ -217,7 +217,7 @@ impl ControllerGuard {
         let (clock, stop) = (watch.env.clock.clone(), watch.stop.clone());
         let workload = controller.workload.clone();
         let task = follow::follow(connection.clone(), workload, seen.clone(), clock, stop);
-        watch.env.spawn.task("follow a controller", Box::pin(task));
+        watch.env.spawn.task("watch a controller", Box::pin(task));
         let kept = watch.notes.get(&label).cloned();
         let kept = kept.and_then(|notes| serde_json::from_value::<Kept>(notes).ok());
         let recall_at = kept.is_none().then_some(0);
@@ -264,7 +264,7 @@ impl ControllerGuard {
             Ok(is_done) => !is_done,
             Err(error) => {
                 let (controller, code) = (self.label(), error.code());
-                tracing::warn!(controller, %code, "older points could not be read for it");
+                tracing::warn!(controller, %code, "cannot read older backups for the controller");
                 code.is_retryable() && code != Code::BundleNotFound
             }
         };
@@ -365,8 +365,8 @@ impl ControllerGuard {
             let (path, words) =
                 (self.state_dir.join(UNRESTORED_FILE), format!("{label}: {error}\n"));
             let write = move || crate::home::replace(&path, words.as_bytes());
-            if !matches!(env.blocking("say why", write).await, Ok(Ok(()))) {
-                tracing::warn!("why a restore failed could not be written down");
+            if !matches!(env.blocking("save restore errors", write).await, Ok(Ok(()))) {
+                tracing::warn!("cannot save the restore errors");
             }
         }
         let pause_millis = (self.failures.pause_millis * 2).clamp(AGAIN_MILLIS, AGAIN_MAX_MILLIS);
@@ -401,7 +401,7 @@ impl ControllerGuard {
         let (begun, label) = (Begun::at(&self.state_dir), self.label());
         let ended = env.blocking("end a restore", move || begun.note(&label, None)).await;
         if !matches!(ended, Ok(Ok(()))) {
-            tracing::warn!("that a restore was given up could not be noted");
+            tracing::warn!("cannot record that the restore was abandoned");
         }
         self.failures.last = None;
         let Unfinished { point, safety, left, written, .. } = unfinished;
@@ -420,6 +420,6 @@ impl ControllerGuard {
 /// Tells what a person clears.
 async fn announce(service: &Local, finding: v1::Finding) {
     if let Err(error) = service.tell((vec![finding], Vec::new())).await {
-        tracing::warn!(%error, "a restore was done and could not be reported");
+        tracing::warn!(%error, "cannot report the completed restore");
     }
 }

@@ -27,11 +27,11 @@ pub(crate) enum LeaseError {
     #[error(transparent)]
     Api(#[from] ApiFailure),
     /// Another agent is at it.
-    #[error("another agent of this cluster is restoring")]
+    #[error("another agent of this cluster is running a restore")]
     Held,
     /// A newer agent took it.
     #[error(
-        "a newer agent of this cluster holds the Lease: this one's epoch is {ours}, its {theirs}"
+        "a newer agent of this cluster holds the Lease (its epoch is {theirs}, this agent's is {ours})"
     )]
     Newer {
         /// Ours.
@@ -142,7 +142,7 @@ impl Lease {
     /// Gives it back; who cannot is waited out by the next.
     pub(crate) async fn end(mut self) {
         if let Err(error) = self.write("").await {
-            tracing::warn!(%error, "the Lease of a restore could not be given back");
+            tracing::warn!(%error, "cannot release the restore Lease");
         }
     }
 

@@ -140,7 +140,7 @@ pub(super) async fn recall(
             read.map(|()| search.recalled())
         })
     };
-    env.blocking("recall a controller", work).await.map_err(BackupError::from)?
+    env.blocking("load a controller's history", work).await.map_err(BackupError::from)?
 }
 
 async fn read_back(
@@ -155,7 +155,7 @@ async fn read_back(
     let cluster_name = access.cluster_name.clone();
     let mut request = v1::ListPointsRequest { cluster_name, ..Default::default() };
     loop {
-        let listing = access.client.call("listing the recovery points", |channel| {
+        let listing = access.client.call("listing backups", |channel| {
             let request = request.clone();
             async move { CatalogClient::new(channel).list_points(request).await }
         });

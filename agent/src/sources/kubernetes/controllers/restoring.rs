@@ -42,7 +42,7 @@ pub(crate) struct Restored {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoringError {
     /// The point of what is there could not be made: nothing was touched.
-    #[error("no safety point, so nothing was changed: {0}")]
+    #[error("cannot create a safety backup, so nothing was changed: {0}")]
     Backup(#[from] BackupError),
     /// The point could not be read.
     #[error(transparent)]
@@ -60,16 +60,16 @@ pub(crate) enum RestoringError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// That it begins could not be noted: nothing was touched.
-    #[error("a restore that is not noted is not begun: {0}")]
+    #[error("cannot record the restore, so it was not started: {0}")]
     Note(#[from] HomeError),
     /// Something of it is there that no fresh installation makes: nothing was touched.
-    #[error("{example} is there: what is not empty is not restored by itself")]
+    #[error("{example} exists: only an empty controller is restored automatically")]
     NotEmpty {
         /// One object.
         example: String,
     },
     /// Some objects were not restored.
-    #[error("not restored: {}:\n{}", count(.0.len() as u64, "object"), .0.join("\n"))]
+    #[error("cannot restore {}:\n{}", count(.0.len() as u64, "object"), .0.join("\n"))]
     Partial(
         /// Which, and why.
         Vec<String>,
@@ -126,7 +126,8 @@ impl Work {
         match env.blocking("restore a controller", work).await {
             Ok(tried) => tried,
             Err(panicked) => {
-                let noted = env.blocking("read what was begun", move || begun.all().remove(&label));
+                let noted =
+                    env.blocking("read unfinished restores", move || begun.all().remove(&label));
                 (Err(RestoreError::from(panicked).into()), noted.await.ok().flatten())
             }
         }

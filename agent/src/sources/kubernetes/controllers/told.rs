@@ -37,26 +37,33 @@ pub(crate) fn of_trouble(
         Trouble::Missing => raise(
             &kinds::CONTROLLER_MISSING,
             subject,
-            "the Deployment or StatefulSet that the agent's config names is not in the cluster",
+            "the Deployment or StatefulSet named in agent.toml does not exist in the cluster",
         ),
         Trouble::Stopped => raise(
             &kinds::CONTROLLER_STOPPED,
             subject,
-            "replicas are desired and none was ready for 15 s and more",
+            "no replica has been ready for at least 15 s, although replicas are desired",
         ),
         Trouble::Empty(point) => {
             let message = match option {
                 Some(_) => {
-                    format!("it runs again, and its configuration is gone; point {point} holds it")
+                    format!(
+                        "the controller is running again, but its configuration is missing; backup \
+                        {point} contains it"
+                    )
                 }
                 None => {
-                    format!("it runs again, and its objects are gone; point {point} holds them")
+                    format!(
+                        "the controller is running again, but its objects are missing; backup {point} \
+                        contains them"
+                    )
                 }
             };
             let mut finding = by(option, raise(&kinds::CONTROLLER_EMPTY, subject, message));
             if restores {
                 finding.remedy =
-                    "the agent restores them by itself; nothing is to be done unless this stays"
+                    "the agent restores them automatically; no action is needed unless this \
+                     finding stays open"
                         .to_owned();
             }
             finding
@@ -73,12 +80,14 @@ pub(crate) fn in_doubt(
 ) -> v1::Finding {
     let message = match point {
         Some(point) => format!(
-            "point {point} holds its objects, and newer ones do not; the agent has no notes of that time, and does \
-             not know whether somebody meant that"
+            "the controller's objects are in backup {point} but not in newer backups; the agent \
+             has no record of that period and cannot tell whether the deletion was intended"
         ),
-        None => "an agent before this one had restored only a part of its objects; this one has no notes of that, \
-                 and does not go on"
-            .to_owned(),
+        None => {
+            "a previous agent restored only some of the controller's objects; this agent has no \
+            record of that restore and will not resume it"
+                .to_owned()
+        }
     };
     by(option, raise(&kinds::CONTROLLER_IN_DOUBT, subject, message))
 }
@@ -92,11 +101,12 @@ fn by(option: Option<&str>, mut finding: v1::Finding) -> v1::Finding {
 /// What is said of a state of its own that the agent restored by itself. A person clears it.
 pub(crate) fn state_restored(subject: &str, unlike: usize, from: Sequence) -> v1::Finding {
     let (severity, result) = match unlike {
-        0 => (Severity::Warning, "and found it equal".to_owned()),
-        unlike => (Severity::Critical, format!("and {unlike} items are not as that has them")),
+        0 => (Severity::Warning, "and verified that it matches".to_owned()),
+        unlike => (Severity::Critical, format!("but {unlike} items differ from the backup")),
     };
     let message = format!(
-        "it came back empty: the agent restored its configuration from point {from}, {result}"
+        "the controller restarted empty: the agent restored its configuration from backup {from}, \
+         {result}"
     );
     raise_as(&kinds::CONTROLLER_RESTORED, severity, subject, message)
 }
@@ -111,11 +121,11 @@ pub(crate) fn restored(
 ) -> v1::Finding {
     let changed = match unlike {
         0 => String::new(),
-        unlike => format!(", and {unlike} are not as it has them"),
+        unlike => format!(", but {unlike} differ from the backup"),
     };
     let message = format!(
-        "it came back without its objects: the agent restored {objects} from point {from}{changed}; what \
-         was there before is in point {safety}"
+        "the controller restarted without its objects: the agent restored {objects} from backup \
+         {from}{changed}; the state before the restore is in backup {safety}"
     );
     raise(&kinds::CONTROLLER_RESTORED, subject, message)
 }
@@ -128,13 +138,14 @@ pub(crate) fn given_up(
     option: Option<&str>,
 ) -> v1::Finding {
     let message = format!(
-        "it came back without its objects, and the agent could not restore all of them from point {from}: \
-         nobody knows which are missing; what was there before is in point {safety}"
+        "the controller restarted without its objects, and the agent could not restore all of \
+         them from backup {from}: it is unknown which are missing; the state before the restore \
+         is in backup {safety}"
     );
     let mut finding = raise_as(&kinds::CONTROLLER_RESTORED, Severity::Critical, subject, message);
     finding.remedy =
-        "`strongroom restore --to-kubernetes --point` with that point brings back what is missing; then \
-         `strongroom finding clear`"
+        "restore the missing objects from that backup with `strongroom restore --to-kubernetes \
+         --point ID`, then run `strongroom finding clear`"
             .to_owned();
     by(option, finding)
 }
@@ -147,7 +158,8 @@ pub(crate) fn not_restored(
     code: &str,
     option: Option<&str>,
 ) -> v1::Finding {
-    let message = format!("its objects could not all be restored from point {from}: {code}");
+    let message =
+        format!("cannot restore all of the controller's objects from backup {from}: {code}");
     by(option, raise(&kinds::CONTROLLER_RESTORE_FAILED, subject, message))
 }
 
@@ -156,24 +168,24 @@ pub(crate) fn of_weakness(weakness: Weakness, subject: &str) -> v1::Finding {
     let (kind, message) = match weakness {
         Weakness::FewReplicas => (
             &kinds::CONTROLLER_FEW_REPLICAS,
-            "fewer than three replicas are desired: its state does not outlive a node",
+            "fewer than three replicas are desired: its state will not survive a node failure",
         ),
-        Weakness::OneNode => (&kinds::CONTROLLER_ON_ONE_NODE, "all its replicas run on one node"),
+        Weakness::OneNode => (&kinds::CONTROLLER_ON_ONE_NODE, "all replicas run on one node"),
         Weakness::NotSpread => {
-            (&kinds::CONTROLLER_NOT_SPREAD, "nothing keeps its replicas on different nodes")
+            (&kinds::CONTROLLER_NOT_SPREAD, "no scheduling rule spreads the replicas across nodes")
         }
         Weakness::NoVolume => (
             &kinds::CONTROLLER_NO_VOLUME,
-            "it has no persistent volume: when all replicas stop, its own state is gone",
+            "the controller has no persistent volume: its state is lost when all replicas stop",
         ),
         Weakness::NoInitConfig => (
             &kinds::CONTROLLER_NO_INIT_CONFIG,
-            "the ConfigMap that it is set up from is not there, or not among what is backed up",
+            "the ConfigMap with the controller's initial configuration is missing or not backed up",
         ),
         Weakness::KeySecretNotKept => (
             &kinds::CONTROLLER_KEY_SECRET_NOT_KEPT,
-            "the Secret that opens its data is in no recovery point: without it a backup of that \
-             data cannot be opened",
+            "the Secret that decrypts the controller's data is not in any backup: without it, a \
+             backup of that data cannot be decrypted",
         ),
     };
     raise(kind, subject, message)

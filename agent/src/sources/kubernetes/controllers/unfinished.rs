@@ -76,7 +76,7 @@ impl Begun {
         match serde_json::from_slice::<Noted>(&bytes) {
             Ok(noted) if noted.version == VERSION => noted.restores,
             Ok(_) | Err(_) => {
-                tracing::warn!("the note of restores that were begun cannot be read");
+                tracing::warn!("cannot read the record of unfinished restores");
                 BTreeMap::new()
             }
         }
@@ -96,7 +96,7 @@ impl Begun {
         for label in others {
             restores.remove(&label);
             if let Err(error) = self.note(&label, None) {
-                tracing::warn!(%error, "a restore that nobody wants any more is noted still");
+                tracing::warn!(%error, "cannot remove the record of an obsolete restore");
             }
         }
         restores

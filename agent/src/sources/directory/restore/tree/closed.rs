@@ -17,7 +17,7 @@ const LOOK: u32 = 0o500;
 impl Tree {
     /// Lets the owner write into a directory that forbids it; its mode is set again at the end.
     pub(crate) fn open_up(&self, path: &[u8]) -> Result<(), DirectoryError> {
-        let failed = self.failed("open up", path);
+        let failed = self.failed("temporarily change the permissions of", path);
         let fd = self.root.passage(path).map_err(&failed)?;
         let mode = rustix::fs::fstat(&fd).map_err(&failed)?.st_mode & 0o7777;
         if mode & 0o700 == 0o700 {

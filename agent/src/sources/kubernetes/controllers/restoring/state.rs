@@ -43,7 +43,7 @@ impl Work {
         if done.is_ok()
             && let Err(error) = self.service.back_up_all().await
         {
-            tracing::warn!(%error, "what was restored is in no new point yet");
+            tracing::warn!(%error, "cannot back up the restored state yet");
         }
         done
     }
