@@ -117,6 +117,6 @@ pub const fn is_server(cli: &Cli) -> bool {
 
 /// Whether this call sends a Kubernetes API server thousands of small requests, and does little beside.
 #[must_use]
-pub const fn restores_objects(cli: &Cli) -> bool {
+pub fn restores_objects(cli: &Cli) -> bool {
     matches!(&cli.command, Command::Restore(arguments) if arguments.is_to_kubernetes())
 }

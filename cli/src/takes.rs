@@ -33,6 +33,7 @@ pub(crate) fn of(verb: &str, option: &Arg) -> Option<Takes> {
         (_, "cluster register" | "cluster enroll", "name")
         | (_, "cluster approve" | "cluster reject", "cluster") => None,
         (_, "backup export", "cluster") | (_, _, "point") => Some(Takes::Point),
+        (_, "restore", "operands") => Some(Takes::Point),
         (_, "backup diff", "old" | "new") => Some(Takes::Point),
         (_, _, "cluster") | ("cluster", _, "name") => Some(Takes::Cluster),
         ("finding", _, "kind") => Some(Takes::Finding),

@@ -3,6 +3,7 @@
 //! point: its manifest says so, and names the restored point as predecessor.
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -57,13 +58,19 @@ impl SafetyFile {
     /// The label of the source that a safety file has.
     pub(crate) const SOURCE: &str = "safety";
 
-    /// Begins one in a directory, named after the target and the point.
+    /// Begins a file named after the target and the backup. Creates `directory` if it is missing.
     pub(crate) async fn begin(
         point: &OpenedPoint,
         directory: &Path,
         target: &OsStr,
         progress: &Arc<dyn Progress>,
     ) -> Result<Self, RestoreError> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(
+            |source| {
+                let (what, path) = ("create the directory", directory.to_owned());
+                RestoreError::SafetyWrite(crate::export::ExportError::Io { what, path, source })
+            },
+        )?;
         let store = point.store();
         let info = point.info().clone();
         let now = point.env().clock.now();

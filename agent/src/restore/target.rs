@@ -60,6 +60,10 @@ pub trait Part {
     fn target(&self) -> &'static str;
     /// Which one it is: a path, or a name.
     fn to(&self) -> String;
+    /// The kubeconfig context through which it is written, if it has one.
+    fn context(&self) -> Option<&str> {
+        None
+    }
     /// Where an item is, as people look for it.
     fn place(&self, path: &[u8]) -> String {
         shown::plain(&String::from_utf8_lossy(path))

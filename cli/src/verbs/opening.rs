@@ -36,7 +36,7 @@ pub struct KeyArgs {
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct OptionalKeyArgs {
-    /// The cluster's own key, kek.key in its agent's directory
+    /// Cluster key (state/kek.key in the agent's directory)
     #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
     pub kek: Option<PathBuf>,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub struct OptionalKeyArgs {
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct SeveralKeyArgs {
-    /// A cluster's own key, kek.key in its agent's directory; once for each cluster, in any order
+    /// Cluster key (state/kek.key in the agent's directory); repeat for each cluster, in any order
     #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key", "share", "shares"])]
     kek: Vec<PathBuf>,
     #[command(flatten)]
@@ -58,7 +58,7 @@ pub struct SeveralKeyArgs {
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct RecoveryArgs {
-    /// The fleet's whole recovery key, where it was kept in a file
+    /// Recovery key, if you saved it as a single file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["share", "shares"])]
     recovery_key: Option<PathBuf>,
     #[command(flatten)]
@@ -424,34 +424,42 @@ impl TrustView {
         }
     }
 
-    /// Tells people what is not proven; programs read it in the answer.
+    /// Prints the problems and the summary on standard error. JSON output has the same facts as fields.
     pub(crate) fn warn(&self, screen: &Screen) {
+        self.warn_of_problems(screen);
+        if let Some(summary) = self.summary() {
+            screen.note(&summary);
+        }
+    }
+
+    /// Reports a replaced signing key, a safety file, or a backup that is not the newest.
+    pub(crate) fn warn_of_problems(&self, screen: &Screen) {
         if self.safety_file {
-            screen.note("this is a safety file, what a restore overwrote, not a recovery point");
+            screen.note("this is a safety file: it holds the data that a restore overwrote");
         } else if let Some(newest) = self.newer_seen {
             screen.note(&format!(
-                "an older point, as asked: the newest that was seen here is @{newest}"
+                "using an older backup, as requested; the newest known backup is @{newest}"
             ));
         }
         if self.signer_replaced {
-            screen.note(&format!(
-                "origin: unproven. It is signed by {}, a key of this cluster that was replaced: so are the \
-                 points of before, and whatever somebody made who found that key",
-                self.signer
-            ));
-        } else if self.origin == "unproven" {
-            screen.note(&format!(
-                "origin: unproven. No signing key of this cluster is pinned here (`strongroom \
-                 cluster pin`); compare the signer's fingerprint: {}",
+            screen.warn(&format!(
+                "origin: unverified. This backup is signed by {}, a signing key that has been replaced. That is \
+                 expected for older backups, but anyone who has the old key could have forged it",
                 self.signer
             ));
         }
-        // Who asks for an earlier moment knows that there are newer points.
-        if self.freshness == Some("unproven") && self.newer_seen.is_none() {
-            screen.note(
-                "freshness: unproven, as always where this machine knows no point of the cluster yet: \
-                 only the coordinators say that there is no newer one",
-            );
-        }
+    }
+
+    /// One line on the checks that this machine cannot make yet, which is normal on first use.
+    pub(crate) fn summary(&self) -> Option<String> {
+        let origin = (self.origin == "unproven" && !self.signer_replaced)
+            .then(|| format!("origin: unverified (signing key {} is not pinned)", self.signer));
+        // A user who asks for an earlier time knows that newer backups exist.
+        let freshness =
+            (self.freshness == Some("unproven") && self.newer_seen.is_none()).then(|| {
+                "freshness: unverified (this machine has no record of earlier backups)".to_owned()
+            });
+        let parts: Vec<String> = origin.into_iter().chain(freshness).collect();
+        (!parts.is_empty()).then(|| parts.join(", "))
     }
 }

@@ -10,6 +10,7 @@ mod later;
 mod missing;
 mod neuvector;
 mod newest;
+mod operands;
 mod point;
 mod proved;
 mod server;
@@ -26,7 +27,7 @@ use agent::point_store::ProofInfo;
 use agent::restore::{
     Choice, Dangling, Plan, Policy, Request, RestoreError, Run, Target, Totals, check_policy,
 };
-use clap::{ArgGroup, Args, ValueEnum};
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use self::consul::ConsulArgs;
@@ -44,54 +45,74 @@ use crate::error::{CliError, Result};
 use crate::views::restore::{Asked, TargetsView, Told, end_lines, plan_lines};
 use crate::{progress, when};
 
+const BACKUP: &str = "Backup selection";
+const GENERAL: &str = "Items and conflicts";
+
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("which").args(["cluster", "point", "from"]).required(true).multiple(true)))]
+#[command(override_usage = "strongroom restore [CLUSTER|BACKUP] [KIND/NAME]... [OPTIONS]")]
+#[command(after_help = "Examples:
+  # Restore a Secret, as it was at 14:05, into the current kubeconfig context
+  strongroom restore secret/db -n shop --cluster harbour --at 14:05 --kek harbour.key
+  # Preview restoring objects by label from the newest backup
+  strongroom restore harbour --to-kubernetes -n shop -l app=web --kek harbour.key --diff
+  # Write everything in backup 12 to a directory
+  strongroom restore harbour@12 --to restored --kek harbour.key")]
 pub struct RestoreArgs {
-    /// The cluster whose point is restored
-    #[arg(long, value_name = "NAME", conflicts_with = "from")]
+    /// A cluster or backup ID (harbour@12), then any Kubernetes objects (secret/db). Objects are restored into
+    /// the current kubeconfig context, unless you pass --to
+    #[arg(value_name = "CLUSTER|BACKUP|KIND/NAME")]
+    operands: Vec<String>,
+    /// Cluster whose newest backup is restored
+    #[arg(long, value_name = "NAME", conflicts_with = "from", help_heading = BACKUP)]
     pub cluster: Option<String>,
-    /// The newest point committed at or before this moment, as "2026-11-21 14:05", "yesterday 14:05",
-    /// 14:05, "2h ago"; a day alone: at its end
-    #[arg(long, value_name = "TIME", conflicts_with_all = ["point", "from"], requires = "cluster")]
+    /// Use the newest backup at or before this time: 14:05, "2h ago", "2026-11-21 14:05"
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["point", "from"], help_heading = BACKUP)]
     pub at: Option<String>,
-    /// This point, as `backup list` prints it; with --cluster, its number is enough
-    #[arg(long, value_name = "ID", conflicts_with = "from")]
+    /// Backup ID, or its number if you name the cluster
+    #[arg(long, visible_alias = "backup", value_name = "ID", conflicts_with = "from", help_heading = BACKUP)]
     pub point: Option<String>,
-    /// An exported file instead of the fleet; no coordinator is asked
-    #[arg(long, value_name = "FILE")]
+    /// Restore from an export or safety file, without coordinators
+    #[arg(long, value_name = "FILE", help_heading = BACKUP)]
     pub from: Option<PathBuf>,
-    /// Restore what is whole of a damaged file, and name what is not
-    #[arg(long)]
+    /// Restore the intact items of a damaged export
+    #[arg(long, help_heading = BACKUP)]
     pub partial: bool,
-    /// Directory to restore into; made if it is not there. Beside other targets it gets all that is not theirs
-    #[arg(long, value_name = "DIR", required_unless_present_any = targets::OTHERS)]
+    #[command(flatten, next_help_heading = "Keys")]
+    key: KeyArgs,
+    /// Restore only this source of the agent
+    #[arg(long, value_name = "NAME", help_heading = GENERAL)]
+    source: Option<String>,
+    /// Restore only matching paths (repeatable)
+    #[arg(long, value_name = "GLOB", help_heading = GENERAL)]
+    pub include: Vec<String>,
+    /// Skip matching paths (repeatable)
+    #[arg(long, value_name = "GLOB", help_heading = GENERAL)]
+    pub exclude: Vec<String>,
+    /// If an existing item differs: fail, skip, overwrite, or recreate (Kubernetes only)
+    #[arg(
+        long,
+        value_enum,
+        hide_possible_values = true,
+        default_value = "fail",
+        value_name = "POLICY"
+    )]
+    #[arg(help_heading = GENERAL)]
+    pub on_conflict: OnConflict,
+    /// Where to save overwritten data, encrypted [default: next to --to, or the current directory]
+    #[arg(long, value_name = "DIR", help_heading = GENERAL)]
+    pub safety_dir: Option<PathBuf>,
+    /// Print the full plan and change nothing
+    #[arg(long, help_heading = GENERAL)]
+    pub dry_run: bool,
+    /// Print the differences, with secrets hidden, and change nothing
+    #[arg(long, help_heading = GENERAL)]
+    pub diff: bool,
+    /// Restore into this directory, creating it if needed
+    #[arg(long, value_name = "DIR", help_heading = "Directory")]
     pub to: Option<PathBuf>,
     #[command(flatten)]
     kubernetes: KubernetesArgs,
-    /// Only what is of this source in the agent's config, where it has several; with --to right in that directory
-    #[arg(long, value_name = "NAME")]
-    source: Option<String>,
-    #[command(flatten)]
-    key: KeyArgs,
-    /// Restore only what matches; may stand several times
-    #[arg(long, value_name = "GLOB")]
-    pub include: Vec<String>,
-    /// Leave out what matches; may stand several times
-    #[arg(long, value_name = "GLOB")]
-    pub exclude: Vec<String>,
-    /// What to do where something else is already there
-    #[arg(long, value_enum, default_value = "fail", value_name = "POLICY")]
-    pub on_conflict: OnConflict,
-    /// Directory for the sealed safety file of what is overwritten [default: beside --to, else the current one]
-    #[arg(long, value_name = "DIR")]
-    pub safety_dir: Option<PathBuf>,
-    /// Print the whole plan and change nothing
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Print what would differ, line by line where it is text and no secret, and change nothing
-    #[arg(long)]
-    pub diff: bool,
     #[command(flatten)]
     vault: VaultArgs,
     #[command(flatten)]
@@ -101,8 +122,9 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
-    pub(crate) const fn is_to_kubernetes(&self) -> bool {
+    pub(crate) fn is_to_kubernetes(&self) -> bool {
         self.kubernetes.to_kubernetes
+            || self.to.is_none() && self.operands.iter().any(|it| operands::is_object(it))
     }
 
     /// What is asked of every target.
@@ -138,14 +160,13 @@ fn patterns(
 /// What to do where something else is already there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OnConflict {
-    /// Leave it.
+    /// Keep the existing item.
     Skip,
-    /// Replace it, after a sealed safety file was made of it.
+    /// Save the existing item, then replace it.
     Overwrite,
-    /// In a cluster: the same, and where a field cannot be changed, delete the object and make it
-    /// anew.
+    /// Like overwrite, but delete and recreate a Kubernetes object if an immutable field differs.
     Recreate,
-    /// Refuse before anything is touched.
+    /// Fail without changing anything.
     Fail,
 }
 
@@ -199,6 +220,7 @@ enum Ending {
 }
 
 pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result<()> {
+    let objects = operands::apply(&mut arguments)?;
     targets::write_out(&mut arguments);
     // All that can be wrong on this machine is found before the fleet is asked.
     let key = arguments.key.read()?;
@@ -217,16 +239,21 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
         Ok(opened) => {
             let held = held::find(&opened, &arguments, context).await;
             held.iter().for_each(|backup| context.screen.note(&backup.warning()));
-            let way =
-                Way { arguments: &arguments, request: &request, key: &key, held: &held, context };
-            let mut later = Vec::new();
-            let ending = way.restore(&opened, &targets, &mut later).await;
-            futures::future::join_all(later.iter().map(|point| point.store().end())).await;
-            match ending {
-                Ok(Ending::Done) => require_whole(&opened),
-                Ok(Ending::Nothing(why)) => Err(held::advise(why, &held)),
-                Err(error) => Err(held::advise(explained(error, &way, &opened).await, &held)),
+            let (choice, backup) = (&mut request.choice, (&opened, &key));
+            match operands::select(&objects, &mut arguments, choice, backup, context).await {
+                Ok(()) => {
+                    let way = Way {
+                        arguments: &arguments,
+                        request: &request,
+                        key: &key,
+                        held: &held,
+                        context,
+                    };
+                    way.run(&opened, &targets).await
+                }
+                Err(error) => Err(error),
             }
+            .map_err(|error| held::advise(error, &held))
         }
         Err(error) => Err(error),
     };
@@ -249,6 +276,18 @@ struct Way<'a> {
 }
 
 impl Way<'_> {
+    /// Restores, and releases the read leases of any other backups that it opened.
+    async fn run(&self, opened: &OpenedPoint, targets: &[Box<dyn Target>]) -> Result<()> {
+        let mut later = Vec::new();
+        let ending = self.restore(opened, targets, &mut later).await;
+        futures::future::join_all(later.iter().map(|point| point.store().end())).await;
+        match ending {
+            Ok(Ending::Done) => require_whole(opened),
+            Ok(Ending::Nothing(why)) => Err(why),
+            Err(error) => Err(explained(error, self, opened).await),
+        }
+    }
+
     /// `later`: other points that it has opened.
     async fn restore(
         &self,
@@ -259,7 +298,7 @@ impl Way<'_> {
         let Self { arguments, request, context, .. } = self;
         let screen = &context.screen;
         let trust = TrustView::of(opened);
-        trust.warn(screen);
+        trust.warn_of_problems(screen);
         check_source(opened, arguments.source.as_deref())?;
         let mut plan = match Plan::make(opened, request, targets).await {
             Err(error @ RestoreError::NothingFor { .. }) => {
@@ -276,10 +315,11 @@ impl Way<'_> {
         };
         let advice = before.as_ref().map(|before| before.advice(context));
         if !screen.is_json() {
-            let advice = advice.as_ref().map(|advice| format!("  {advice}\n")).unwrap_or_default();
+            let notes = advice.iter().cloned().chain(trust.summary());
+            let notes: String = notes.map(|note| format!("  {note}\n")).collect();
             let plans = plan.parts().map(|part| plan_lines(part, arguments.dry_run));
             screen
-                .text(&(describe_point(opened, context) + &advice + &plans.collect::<String>()))?;
+                .text(&(describe_point(opened, context) + &notes + &plans.collect::<String>()))?;
         }
         let looks_only = arguments.dry_run || arguments.diff;
         let asked = Asked { looks_only, on_conflict: request.on_conflict };

@@ -13,17 +13,20 @@ use crate::output::Rows;
 /// Verbs of sources.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List the applications that a cluster's AppBindings offer
+    /// Find applications to back up from a cluster's AppBindings
+    #[command(after_help = "Examples:
+  # List the applications, with a source for agent.toml for each one
+  strongroom source discover --context harbour")]
     Discover(DiscoverArgs),
 }
 
 /// Arguments of `source discover`.
 #[derive(Debug, Args)]
 pub struct DiscoverArgs {
-    /// The kubeconfig that leads to the cluster; without one, the account of this pod, or `~/.kube/config`
+    /// Path to the kubeconfig [default: the pod's ServiceAccount, or ~/.kube/config]
     #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
     kubeconfig: Option<PathBuf>,
-    /// A context of it [default: its current one]
+    /// Kubeconfig context [default: the current context]
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
 }

@@ -54,6 +54,9 @@ pub(crate) struct TargetView<'a> {
     target: &'static str,
     /// A path, or the name of a cluster in the kubeconfig.
     to: String,
+    /// The kubeconfig context that is written to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    context: Option<&'a str>,
     totals: Totals,
     /// What people should know before it begins.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -187,6 +190,7 @@ impl<'a> TargetView<'a> {
         Self {
             target: part.target(),
             to: part.to(),
+            context: part.context(),
             totals: Totals::of(part.planned()),
             warnings: part.warnings(),
             plan: asked.looks_only.then(|| part.planned().map(item).collect()),
@@ -240,7 +244,7 @@ pub(crate) fn plan_lines(part: &dyn Part, all: bool) -> String {
     };
     let mut lines: Vec<Planned<'_>> = part.planned().filter(is_shown).collect();
     lines.sort_by_key(|planned| (planned.action != Action::Conflict, planned.wave));
-    let mut text = format!("plan for {} ({})\n", plain(&part.to()), part.target());
+    let mut text = format!("plan for {} ({})\n", plain(&destination(part)), part.target());
     for planned in lines.iter().take(limit) {
         let path = match planned.path {
             b"" => ".".to_owned(),
@@ -255,6 +259,14 @@ pub(crate) fn plan_lines(part: &dyn Part, all: bool) -> String {
     text += &totals_line(&Totals::of(part.planned()));
     text.extend(part.warnings().iter().map(|warning| format!("  mind: {}\n", plain(warning))));
     text
+}
+
+/// Names the target. For Kubernetes, it includes the context, which the user may not have typed.
+fn destination(part: &dyn Part) -> String {
+    match part.context() {
+        Some(context) => format!("context {context}, cluster {}", part.to()),
+        None => part.to(),
+    }
 }
 
 fn totals_line(totals: &Totals) -> String {
@@ -319,7 +331,7 @@ pub(crate) fn end_lines(point: &str, plan: &Plan<'_>, told: &[Told], asked: Aske
         if let Some(report) = &told.report {
             text.push_str(&item_lines(part, report, asked));
             if !asked.looks_only {
-                text.push_str(&report_lines(point, &part.to(), report, skipped));
+                text.push_str(&report_lines(point, &destination(part), report, skipped));
             }
         }
         text.push_str(&skipped_line(skipped));

@@ -65,7 +65,7 @@ fn usage_errors_end_with_2_and_one_sentence() {
         (&["backup", "now"], "the following required arguments were not provided"),
         (&["cluster", "register", "UPPER", "--signing-key", "x"], "is not a cluster name"),
         (&["cluster", "register", "a", "--signing-key", "x", "--label", "k"], "is not a label"),
-        (&["restore", "--to", "x", "--kek", "k"], "--cluster <NAME>|--point <ID>|--from <FILE>"),
+        (&["restore", "--to", "x", "--kek", "k"], "no backup is selected"),
         (&["finding", "clear"], "the following required arguments were not provided: --kind"),
         (&["finding", "clear", "--kind", "a", "--cluster", "b", "--node", "1"], "cannot be used"),
         (&["dev", "--once"], "the following required arguments were not provided"),

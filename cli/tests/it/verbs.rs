@@ -22,8 +22,8 @@ fn restore_selects_one_point_in_one_way() {
         run_in(directory.path(), all)
     };
     for (words, said) in [
-        (&[][..], "the following required arguments were not provided"),
-        (&["--at", "14:05"], "the following required arguments were not provided"),
+        (&[][..], "no backup is selected"),
+        (&["--at", "14:05"], "no backup is selected"),
         (&["--cluster", "a", "--at", "tomorrow"], "is not a moment"),
         (&["--cluster", "a", "--at", "now", "--point", "1"], "cannot be used with"),
         (&["--cluster", "a", "--from", "file"], "cannot be used with"),

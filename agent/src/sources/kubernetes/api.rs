@@ -159,6 +159,8 @@ pub struct Api {
     client: ::kube::Client,
     /// The cluster's name in the kubeconfig.
     name: String,
+    /// The kubeconfig context that leads to it.
+    context: Option<String>,
     /// Its address there.
     server: http::Uri,
     /// How often it is asked again.
@@ -189,6 +191,7 @@ impl Api {
     async fn connect_as(connection: &Connection, by_hand: bool) -> Result<Self, ApiFailure> {
         let variable = |name: &str| std::env::var(name).ok();
         let config = |what: &str, problem| ApiFailure::Config { what: what.to_owned(), problem };
+        let mut context_name = None;
         let (config, name, proxy, what) = match kubeconfig::find(connection, by_hand, variable)? {
             Found::Files(files) => {
                 let (mut file, what) = kubeconfig::read(&files)?;
@@ -197,6 +200,7 @@ impl Api {
                 let context = connection.context.as_deref();
                 let settled = kubeconfig::settle(&mut file, context, is_asked);
                 settled.map_err(|problem| config(&what, problem))?;
+                context_name = context.map(str::to_owned).or_else(|| file.current_context.clone());
                 let name = cluster_name(&file, connection.context.as_deref());
                 let named = proxy::named(&file, &name).map(str::to_owned);
                 let options =
@@ -216,7 +220,7 @@ impl Api {
         let server = config.cluster_url.clone();
         let client = transport::client(config, proxy.as_ref(), CONNECT_TIMEOUT)
             .map_err(|error| ApiFailure::Config { what, problem: words::of_client(&error) })?;
-        Ok(Self { client, name, server, tries_max: TRIES_MAX })
+        Ok(Self { client, name, context: context_name, server, tries_max: TRIES_MAX })
     }
 
     /// The API server's address.
@@ -228,6 +232,11 @@ impl Api {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The kubeconfig context in use; `None` for a pod's ServiceAccount.
+    pub(crate) fn context(&self) -> Option<&str> {
+        self.context.as_deref()
     }
 
     /// The library's client, for discovery.

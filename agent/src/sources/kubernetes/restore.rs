@@ -17,6 +17,7 @@ mod noted;
 mod own_rights;
 mod owners;
 mod plan;
+mod reference;
 mod refused;
 mod rules;
 mod runs;
@@ -48,6 +49,7 @@ use crate::restore::{
 use apply::Applied;
 use plan::KubePlan;
 pub(crate) use plan::PlannedObject;
+pub use reference::{ObjectReference, default_namespace};
 pub(crate) use safety::PointObjects;
 
 /// A cluster to restore into.
@@ -152,6 +154,10 @@ impl Part for Objects<'_> {
 
     fn to(&self) -> String {
         self.plan.cluster.clone()
+    }
+
+    fn context(&self) -> Option<&str> {
+        self.plan.api.context()
     }
 
     fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_> {

@@ -293,7 +293,7 @@ async fn in_files(
 }
 
 /// A pattern that matches this item and nothing beside it.
-pub(super) fn pattern(item: &Item, info: &PointInfo) -> String {
+pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
     let path = &item.key.path;
     let is_file = targets::home_of(item, false).is_none();
     let mut pattern = String::new();

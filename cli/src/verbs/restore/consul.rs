@@ -22,16 +22,16 @@ const VARIABLES: Variables = Variables {
 #[group(skip)]
 #[command(next_help_heading = "Consul")]
 pub(super) struct ConsulArgs {
-    /// Restore into Consul: the keys that --include chooses, as 'kv/app/**', or without it the whole state
+    /// Restore the keys that --include selects ('kv/app/**'), or else the full snapshot
     #[arg(long)]
     pub(super) to_consul: bool,
-    /// The address of a server or an agent [default: CONSUL_HTTP_ADDR, else as the point has it]
+    /// Server or agent address [default: CONSUL_HTTP_ADDR, or from the backup]
     #[arg(long, value_name = "URL", requires = "to_consul")]
     consul_address: Option<String>,
-    /// Whom its certificate is from [default: CONSUL_CACERT]
+    /// CA certificate [default: CONSUL_CACERT]
     #[arg(long, value_name = "FILE", requires = "to_consul")]
     consul_ca: Option<PathBuf>,
-    /// A file with the token to write by [default: CONSUL_HTTP_TOKEN, else the point's bootstrap token]
+    /// Token file [default: CONSUL_HTTP_TOKEN, or the backed-up bootstrap token]
     #[arg(long, value_name = "FILE", requires = "to_consul")]
     consul_token_file: Option<PathBuf>,
 }

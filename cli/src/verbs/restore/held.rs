@@ -11,7 +11,7 @@ use proto::v1::fleet_client::FleetClient;
 use proto_types::Code;
 use serde::Serialize;
 
-use super::RestoreArgs;
+use super::{RestoreArgs, operands};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::quoted;
@@ -20,6 +20,8 @@ use crate::output::quoted;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The flags that choose a backup. Each takes a value.
 const SELECTORS: [&str; 4] = ["--cluster", "--at", "--point", "--backup"];
+/// The flags without a value that can precede a positional argument.
+const SWITCHES: [&str; 4] = ["--dry-run", "--diff", "--shares", "--to-kubernetes"];
 
 /// An earlier backup with data that the chosen one lacks.
 #[derive(Debug, Serialize)]
@@ -33,11 +35,17 @@ pub(super) struct HeldBackup {
 }
 
 impl HeldBackup {
-    fn new(cluster: &str, sequence: u64, finding: Option<&v1::Finding>) -> Self {
+    fn new(
+        cluster: &str,
+        sequence: u64,
+        finding: Option<&v1::Finding>,
+        arguments: &RestoreArgs,
+    ) -> Self {
         let point = format!("{cluster}@{sequence}");
-        let arguments = std::env::args_os().skip(1).map(|it| it.to_string_lossy().into_owned());
+        let words = std::env::args_os().skip(1).map(|it| it.to_string_lossy().into_owned());
+        let operand = arguments.operands.first().filter(|it| !operands::is_object(it));
         Self {
-            command: command(arguments, &point),
+            command: command(without_operand(words.collect(), operand).into_iter(), &point),
             point,
             finding: finding.map(|finding| finding.kind.clone()),
             source: finding.map(|finding| finding.subject.clone()),
@@ -56,6 +64,19 @@ impl HeldBackup {
             ),
         })
     }
+}
+
+/// Removes the positional cluster or backup ID. The same word may also be a flag's value, as in `-n harbour`.
+fn without_operand(mut words: Vec<String>, operand: Option<&String>) -> Vec<String> {
+    let follows_flag =
+        |at: usize| at > 0 && words[at - 1].starts_with('-') && !words[at - 1].contains('=');
+    let found = (0..words.len()).filter(|at| Some(&words[*at]) == operand);
+    let may_be_value =
+        |at: &usize| follows_flag(*at) && !SWITCHES.contains(&words[at - 1].as_str());
+    if let Some(at) = found.min_by_key(may_be_value) {
+        words.remove(at);
+    }
+    words
 }
 
 /// The user's command line with another backup in place of the chosen one.
@@ -80,7 +101,7 @@ pub(super) async fn find(
     if arguments.from.is_some() {
         return Vec::new();
     }
-    let lookup = look_up(opened, arguments.source.as_deref(), context);
+    let lookup = look_up(opened, arguments, context);
     match tokio::time::timeout(TIMEOUT, lookup).await {
         Ok(Ok(held)) => held,
         Ok(Err(_)) | Err(_) => {
@@ -94,7 +115,7 @@ pub(super) async fn find(
 
 async fn look_up(
     opened: &OpenedPoint,
-    source: Option<&str>,
+    arguments: &RestoreArgs,
     context: &Context,
 ) -> Result<Vec<HeldBackup>> {
     let (info, (_, client)) = (opened.info(), crate::operator::connect(context)?);
@@ -110,7 +131,7 @@ async fn look_up(
         Err(error) => return Err(error.into()),
     };
     let relevant = findings.iter().filter(|finding| {
-        source.is_none_or(|source| source == finding.subject)
+        arguments.source.as_ref().is_none_or(|source| *source == finding.subject)
             && !finding.held_points.contains(&chosen)
     });
     let held = relevant.flat_map(|it| it.held_points.iter().map(move |held| (*held, it)));
@@ -121,11 +142,14 @@ async fn look_up(
         let points = crate::verbs::backup::points(&client, cluster, false, u64::MAX).await?;
         let earlier = points.iter().find(|it| it.sequence < chosen && it.logical_bytes > 0);
         return Ok(earlier
-            .map(|it| HeldBackup::new(cluster, it.sequence, None))
+            .map(|it| HeldBackup::new(cluster, it.sequence, None, arguments))
             .into_iter()
             .collect());
     }
-    Ok(held.into_iter().map(|(held, it)| HeldBackup::new(cluster, held, Some(it))).collect())
+    Ok(held
+        .into_iter()
+        .map(|(held, it)| HeldBackup::new(cluster, held, Some(it), arguments))
+        .collect())
 }
 
 /// Whether the backup has nothing but directories in the chosen sources.

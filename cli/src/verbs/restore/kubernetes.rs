@@ -13,39 +13,38 @@ use clap::Args;
 use proto_types::check_cluster_name;
 
 use crate::error::{CliError, Result};
+use crate::selector::Selector;
 
 /// Arguments of a restore into a cluster.
 #[derive(Debug, Args)]
 #[group(skip)]
+#[command(next_help_heading = "Kubernetes")]
 pub(crate) struct KubernetesArgs {
-    /// Restore the point's Kubernetes objects into a cluster
+    /// Restore all selected objects into a cluster (implied by KIND/NAME)
     #[arg(long)]
     pub to_kubernetes: bool,
-    /// The kubeconfig that leads to it; without one, the account of this pod, or
-    /// `~/.kube/config`
-    #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
-    kubeconfig: Option<PathBuf>,
-    /// A context of the kubeconfig [default: its current one]
-    #[arg(long, value_name = "NAME")]
-    context: Option<String>,
-    /// Only objects of this kind, as `Secret`, `secrets`, `deploy` or `apps/Deployment`, or one as `secret/NAME`; several
-    /// with commas, or several times
-    #[arg(long, value_name = "KIND", value_delimiter = ',')]
-    kind: Vec<String>,
-    /// Only objects of this namespace, and the namespace; several with commas, or several times
+    /// Select these namespaces [default: all; for KIND/NAME, the context's namespace]
     #[arg(long, short, value_name = "NAME", value_delimiter = ',')]
-    namespace: Vec<String>,
-    /// Only objects with this label, `key=value` or `key`; several, with commas too, must all be there
-    #[arg(long, value_name = "LABEL", value_delimiter = ',')]
-    label: Vec<String>,
-    /// Put the objects of one namespace into another, `from=to`; may stand several times
+    pub(super) namespace: Vec<String>,
+    /// Select by label: app=web, tier!=db, 'env in (a,b)', key, '!key'
+    #[arg(long, short = 'l', alias = "label", value_name = "SELECTOR")]
+    pub(super) selector: Vec<String>,
+    /// Select these kinds, such as secret,deploy
+    #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    pub(super) kind: Vec<String>,
+    /// Restore a namespace under another name (repeatable)
     #[arg(long, value_name = "FROM=TO")]
     map_namespace: Vec<String>,
-    /// Restore into another cluster than the point's: its name in the kubeconfig
+    /// Path to the kubeconfig
+    #[arg(long, value_name = "FILE", env = "KUBECONFIG")]
+    kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context [default: the current context]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+    /// Allow restoring into a different cluster, given by its name in the kubeconfig
     #[arg(long, value_name = "NAME")]
     pub(super) into_cluster: Option<String>,
-    /// The local socket of the cluster's agent: before anything is overwritten it makes a recovery point,
-    /// where the newest one does not hold what is there
+    /// Agent socket, to back up objects before overwriting them
     #[arg(long, value_name = "PATH", env = "STRONGROOM_SOCKET")]
     pub(super) socket: Option<PathBuf>,
 }
@@ -104,7 +103,7 @@ impl KubernetesArgs {
                  pod,service,deploy,statefulset,daemonset,cronjob,job,hpa",
             ));
         }
-        let labels = (*crate::selector::Selector::parse("--label", &self.label)?).clone();
+        let labels = (*Selector::parse("--selector", &self.selector)?).clone();
         let (kinds, namespaces) = (self.kind.clone(), self.namespace.clone());
         let filter = ObjectFilter { kinds, namespaces, labels, catalog };
         Ok((!filter.is_empty()).then(|| Arc::new(filter) as Arc<dyn Filter>))

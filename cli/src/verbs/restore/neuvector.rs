@@ -19,33 +19,32 @@ use crate::when;
 #[group(skip)]
 #[command(next_help_heading = "NeuVector")]
 pub(super) struct NeuVectorArgs {
-    /// Restore into NeuVector: what --include chooses, as group/web, rules/3, admission/1000 or
-    /// object/config/server/ldap1; or without it all of its configuration
+    /// Restore the items that --include selects (group/web, rules/3), or else everything
     #[arg(long)]
     pub(super) to_neuvector: bool,
-    /// Restore a part as objects of the REST API: nobody is logged out, and some come back under new ids
+    /// Restore items through the REST API: users stay logged in, but some IDs change
     #[arg(long, requires = "to_neuvector")]
     keep_sessions: bool,
-    /// Where the cluster has lost its custom resources, bring back only the point's, and none of later points
+    /// Do not restore lost custom resources from later backups
     #[arg(long, requires = "to_neuvector")]
     without_newer_resources: bool,
-    /// Its namespace [default: as the point has it]
+    /// NeuVector's namespace [default: from the backup]
     #[arg(long, value_name = "NAME", requires = "to_neuvector")]
     neuvector_namespace: Option<String>,
-    /// The address of its controllers, as https://127.0.0.1:10443 [default: as the point has it, else their pods']
+    /// Controller address, https://HOST:PORT [default: from the backup, or the pods]
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_neuvector")]
     neuvector_address: Vec<String>,
-    /// Whom their certificate is from [default: they show the very one of their Secret]
+    /// CA certificate [default: pin the certificate in the controllers' Secret]
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_ca: Option<PathBuf>,
-    /// A file with an admin's API key, NAME:SECRET [default: the point's; for empty controllers the bootstrap password]
+    /// Admin API key as NAME:SECRET [default: from the backup, or the bootstrap password]
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_key_file: Option<PathBuf>,
-    /// A file with the password of `admin`, where there is no such key
+    /// Password of `admin`, if there is no API key
     #[arg(long, value_name = "FILE", requires = "to_neuvector")]
     neuvector_password_file: Option<PathBuf>,
-    /// How long controllers that start are waited for [default: 5m]
-    #[arg(long, value_name = "LENGTH", requires = "to_neuvector", value_parser = when::length_ms)]
+    /// How long to wait for controllers to start [default: 5m]
+    #[arg(long, value_name = "DURATION", requires = "to_neuvector", value_parser = when::length_ms)]
     neuvector_wait: Option<u64>,
 }
 

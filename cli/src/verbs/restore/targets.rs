@@ -15,7 +15,7 @@ use super::{RestoreArgs, kubernetes, neuvector};
 use crate::error::Result;
 
 /// The options that name another target than a directory.
-pub(super) const OTHERS: [&str; 4] = ["to_kubernetes", "to_vault", "to_consul", "to_neuvector"];
+const OTHERS: [&str; 4] = ["to_kubernetes", "to_vault", "to_consul", "to_neuvector"];
 
 /// Options that only some targets can honour. The environment may have set them for other verbs: then they are passed
 /// over where they have no use.
@@ -52,9 +52,11 @@ pub(super) fn write_out(arguments: &mut RestoreArgs) {
 /// Two options that were typed and contradict each other.
 pub(crate) fn contradiction(given: &ArgMatches) -> Option<(&'static str, &'static str)> {
     let is_typed = |option: &str| given.value_source(option) == Some(ValueSource::CommandLine);
-    let target = ["to"].into_iter().chain(OTHERS).find(|target| is_typed(target))?;
+    let target = ["to"].into_iter().chain(OTHERS).find(|target| is_typed(target));
     let useless = OWN.into_iter().filter(|(_, targets)| !targets.iter().any(|of| is_typed(of)));
-    let pairs = useless.flat_map(|(options, _)| options).map(|option| (*option, target));
+    // Without a target flag, the target is Kubernetes or is missing.
+    let pairs =
+        useless.flat_map(|(options, _)| options).filter_map(|option| Some((*option, target?)));
     let mut pairs = pairs.chain([("socket", "from"), ("socket", "into_cluster")]);
     pairs.find(|(one, other)| is_typed(one) && is_typed(other))
 }

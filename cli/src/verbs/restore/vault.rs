@@ -25,32 +25,31 @@ const VARIABLES: Variables = Variables {
 #[group(skip)]
 #[command(next_help_heading = "Vault")]
 pub(super) struct VaultArgs {
-    /// Restore into Vault: the secrets that --include chooses, or without it the whole state
+    /// Restore the secrets that --include selects, or else the full snapshot
     #[arg(long)]
     pub(super) to_vault: bool,
-    /// Its address; for the whole state that of each node, with commas or several times [default: VAULT_ADDR, else as
-    /// the point has it]
+    /// Vault address; list every node for a full restore [default: VAULT_ADDR, or from the backup]
     #[arg(long, value_name = "URL", value_delimiter = ',', requires = "to_vault")]
     vault_address: Vec<String>,
-    /// Its AppBinding, whose unsealer gets the keys of a whole state [default: the point's, unless an address is given]
+    /// AppBinding whose unsealer receives the keys [default: from the backup, unless an address is set]
     #[arg(long, value_name = "NAMESPACE/NAME", requires = "to_vault")]
     app_binding: Option<BindingName>,
-    /// Whom its certificate is from [default: VAULT_CACERT]
+    /// CA certificate [default: VAULT_CACERT]
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     vault_ca: Option<PathBuf>,
-    /// A file with the token to write by [default: VAULT_TOKEN, else the root token beside the unseal keys]
+    /// Token file [default: VAULT_TOKEN, or the backed-up root token]
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     vault_token_file: Option<PathBuf>,
-    /// Unseal keys that the point does not have, in any form that `vault list` takes; may stand several times
+    /// Unseal keys that the backup lacks (repeatable)
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     vault_keys: Vec<PathBuf>,
-    /// A new file for the unseal keys and the root token of the whole state
+    /// Write the unseal keys and root token of a full restore to this new file
     #[arg(long, value_name = "FILE", requires = "to_vault")]
     keys_to: Option<PathBuf>,
-    /// This version of each chosen secret, a deleted one too [default: its newest in the point]
+    /// Secret version to restore, even a deleted one [default: the newest]
     #[arg(long, value_name = "NUMBER", requires = "to_vault", value_parser = clap::value_parser!(u64).range(1..))]
     secret_version: Option<u64>,
-    /// It may be another Vault than the point's
+    /// Allow restoring into a different Vault
     #[arg(long, requires = "to_vault")]
     into_other_vault: bool,
 }
