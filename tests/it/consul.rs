@@ -31,7 +31,7 @@ async fn consul_points_have_its_keys_and_come_back_in_part_whole_and_by_the_vend
     refused(&agent).await.assert_refused("a reader", Code::PermissionDenied, &["403"]);
     assert_findings(&agent, &["out-of-reach", "token-refused"]).await;
     consul.file("token", &consul.token("half", "acl = \"write\"").await);
-    assert_eq!(back_up(&agent).await.1, "unproved gossip keys out of reach");
+    assert_eq!(back_up(&agent).await.1, "unproved cannot read the gossip encryption keys");
     assert_findings(&agent, &["consul-gossip-key"]).await;
     consul.file("token", &consul.token("backup", "acl = \"write\"\nkeyring = \"read\"").await);
     let point = proved(&agent).await;

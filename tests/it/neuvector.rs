@@ -141,16 +141,16 @@ async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_aga
         (
             missed(&["group"], 4),
             4,
-            "unproved the export lacks endpoints that always",
+            "unproved the export is missing required endpoints",
             Some("neuvector-short"),
         ),
         (
             missed(&["registry", "policy"], 4),
             4,
-            "unproved the export lacks keys that the REST",
+            "unproved the export is missing keys that the REST",
             Some("neuvector-lost"),
         ),
-        (slow, 4, "unproved the export took", Some("neuvector-slow")),
+        (slow, 4, "unproved the export was slow", Some("neuvector-slow")),
     ] {
         let before = exports(&neuvector).await;
         neuvector.controller().await.fault(fault.clone());
@@ -191,7 +191,7 @@ async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_aga
     refused(&alone).await.assert_refused(
         "not pinned",
         Code::Unavailable,
-        &["another certificate than its Secret"],
+        &["does not match the one in its Secret"],
     );
     assert_eq!(neuvector.controller().await.requests().len(), before);
 }
@@ -213,7 +213,7 @@ async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told()
         assert_findings(&agent, &all.iter().map(String::as_str).collect::<Vec<_>>()).await;
         point
     };
-    told("unproved there is no store Secret", &["secret-missing"]).await;
+    told("unproved the store Secret does not exist", &["secret-missing"]).await;
     until("it was never kept", async || found(&agent, "controller-key-secret-not-kept").await)
         .await;
     neuvector.put_keys(&first).await;
@@ -229,16 +229,17 @@ async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told()
     neuvector
         .put_keys(&rotated.clone().into_iter().chain([(3, b"short".to_vec())]).collect())
         .await;
-    told("unproved the store Secret is too short", &["secret-short", "secret-rotated"]).await;
+    told("unproved the store Secret key is too short", &["secret-short", "secret-rotated"]).await;
     neuvector.put_keys(&rotated).await;
     told("proved", &[]).await;
 
     // Deleted, and made anew: the points keep the one that opens them.
     neuvector.server.delete(STORE_SECRET).await;
-    told("unproved the store Secret is gone", &["secret-deleted"]).await;
+    told("unproved the store Secret was deleted", &["secret-deleted"]).await;
     neuvector.put_keys(&with(1, vec![9; 32])).await;
     let point =
-        told("failed the store Secret does not open", &["secret-replaced", "secret-wrong"]).await;
+        told("failed the store Secret does not decrypt", &["secret-replaced", "secret-wrong"])
+            .await;
     let files = fleet.scratch("secret");
     restore(&agent, point, &["--to", text(&files), "--include", "store-secret.json"])
         .await
@@ -255,7 +256,7 @@ async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told()
 
     let twice = neuvector.controller().await.seal(&field);
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
-    let point = told("failed sealed fields are damaged", &["secret-replaced", "damaged"]).await;
+    let point = told("failed encrypted fields are damaged", &["secret-replaced", "damaged"]).await;
     back(&neuvector, &agent, point, &[]).await.assert_refused(
         "damaged",
         Code::Damaged,

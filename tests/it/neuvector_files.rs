@@ -119,7 +119,7 @@ async fn neuvector_files_of_real_controllers_have_their_verdicts_and_open_to_wha
     );
     let legacy = shown(&data, "verify legacy/full.multipart").await;
     assert!(
-        legacy.contains("open to anybody") && legacy.contains("5.4.7 or later first"),
+        legacy.contains("publicly known") && legacy.contains("5.4.7 or later before you restore"),
         "{legacy}"
     );
     for (arguments, code) in [
@@ -187,7 +187,7 @@ async fn neuvector_files_are_split_into_what_real_controllers_write_on_their_vol
     run(&data, &format!("split short/full.conf.gz --to {}", text(&to))).await.assert_refused(
         "short",
         Code::Partial,
-        &["lacks all of"],
+        &["has no keys for"],
     );
     assert!(!to.exists());
 }
@@ -214,15 +214,15 @@ async fn neuvector_files_are_read_as_people_save_them_or_refused_with_the_cause(
     );
     for (what, bytes, remark) in [
         ("as it is", packed.clone(), ""),
-        ("multipart", part(&packed), "wrapped"),
-        ("packed twice", gzip(&packed), "wrapped"),
-        ("unpacked", conf.clone().into_bytes(), "unpacked"),
+        ("multipart", part(&packed), "raw API response"),
+        ("packed twice", gzip(&packed), "raw API response"),
+        ("uncompressed", conf.clone().into_bytes(), "uncompressed"),
         (
             "from Windows",
             format!("\u{feff}{}", conf.replace('\n', "\r\n")).into_bytes(),
-            "unpacked",
+            "uncompressed",
         ),
-        ("by PowerShell", utf16(&conf), "unpacked"),
+        ("by PowerShell", utf16(&conf), "uncompressed"),
         ("without the last line's end", gzip(conf.trim_end().as_bytes()), "last line"),
         ("without blank lines", gzip(conf.replace("\n\n", "\n").as_bytes()), "blank lines"),
         ("of an older version", gzip(older.as_bytes()), ""),
@@ -261,22 +261,22 @@ async fn neuvector_files_are_read_as_people_save_them_or_refused_with_the_cause(
     let flipped =
         format!("{}{}{}", &conf[..at], if &conf[at..=at] == "0" { 1 } else { 0 }, &conf[at + 1..]);
     for (bytes, code, words) in [
-        (&packed[..packed.len() - 9], Code::Damaged, "gzip is cut off"),
-        (&part(&packed)[..900], Code::Damaged, "multipart body is cut off"),
-        (&conf.as_bytes()[..conf.len() - 9], Code::Damaged, "is cut off, or no JSON"),
-        (flipped.as_bytes(), Code::Damaged, "key 1 does not open it"),
-        (half.as_bytes(), Code::Partial, "lacks all of process_profile"),
-        (b"", Code::InvalidArgument, "it is empty"),
+        (&packed[..packed.len() - 9], Code::Damaged, "gzip stream is truncated"),
+        (&part(&packed)[..900], Code::Damaged, "multipart body is truncated"),
+        (&conf.as_bytes()[..conf.len() - 9], Code::Damaged, "is truncated or is not valid JSON"),
+        (flipped.as_bytes(), Code::Damaged, "key 1 does not decrypt"),
+        (half.as_bytes(), Code::Partial, "has no keys for process_profile"),
+        (b"", Code::InvalidArgument, "the file is empty"),
         (
             br#"{"code":3,"error":"Authentication failed"}"#,
             Code::InvalidArgument,
             "Authentication failed",
         ),
-        (keys.as_bytes(), Code::InvalidArgument, "behind --keys"),
+        (keys.as_bytes(), Code::InvalidArgument, "pass it with --keys"),
         (
             conf.split_once('\n').expect("lines").1.as_bytes(),
             Code::InvalidArgument,
-            "name their directory",
+            "pass its directory",
         ),
     ] {
         let done = run(with(&[("file", bytes)]).path(), "verify file --keys keys").await;
@@ -286,7 +286,7 @@ async fn neuvector_files_are_read_as_people_save_them_or_refused_with_the_cause(
     run(with(&[]).path(), "verify nv.gz --keys nv.gz").await.assert_refused(
         "no Secret",
         Code::KeyMissing,
-        &["no store Secret"],
+        &["not a NeuVector store Secret"],
     );
 }
 
@@ -318,7 +318,7 @@ async fn neuvector_files_list_hides_values_get_shows_them_and_diff_tells_fields(
         .expect("a file can be made");
     let wrong = shown(here, "list new server --keys other").await;
     assert!(
-        wrong.contains("bind_password (does not open)") && !listed.contains("not open"),
+        wrong.contains("bind_password (cannot decrypt)") && !listed.contains("cannot decrypt"),
         "{wrong}"
     );
     let rules = run(here, "list new rules").await.success().json();
@@ -345,7 +345,7 @@ async fn neuvector_files_list_hides_values_get_shows_them_and_diff_tells_fields(
     run(here, "get nv.gz group/quay").await.assert_refused(
         "none",
         Code::NothingMatches,
-        &["has no group/quay"],
+        &["group/quay not found"],
     );
 
     let diff = run(here, "diff nv.gz new").await.success().json();

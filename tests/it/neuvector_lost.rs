@@ -110,7 +110,7 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
     let mut page = Runbook::open(&fleet, "neuvector-lost.md", &fleet.addresses());
     assert!(page.run(&variables).await.contains("proved"));
     let plan = page.run(&variables).await;
-    assert!(plan.contains("NvClusterSecurityRule/late (after the import, as point"), "{plan}");
+    assert!(plan.contains("NvClusterSecurityRule/late (after the import, from backup"), "{plan}");
     assert_eq!(neuvector.starts(), 2);
     let printed = page.run(&variables).await;
     assert!(
@@ -141,7 +141,7 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
     let admin = neuvector.admin();
     let variables = [&variables[..], &[("KUBECONFIG", text(&admin))]].concat();
     page.run(&variables).await;
-    assert!(page.run(&variables).await.contains("with key 1 has to be there"));
+    assert!(page.run(&variables).await.contains("must contain key 1 before"));
     neuvector.scale(3).await;
     let printed = page.run(&variables).await;
     assert!(
@@ -310,7 +310,11 @@ async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_ther
     assert_eq!((new.keys().await, port_of(&new, "edge").await), (keys, "tcp/80".to_owned()));
     new.scale(3).await;
     let part = [&named[..], &["--include", "group/quay-web"]].concat();
-    back(&new, &agent, point, &part).await.assert_refused("a part", Code::Conflict, &["are empty"]);
+    back(&new, &agent, point, &part).await.assert_refused(
+        "a part",
+        Code::Conflict,
+        &["have no configuration"],
+    );
     let report = back(&new, &agent, point, &named).await.success().json();
     assert!(report["warnings"].to_string().contains("in another cluster"), "{report}");
     assert_eq!((state(&new).await, new.starts()), (then.clone(), 2));

@@ -70,7 +70,7 @@ async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer
     let plan = part(&["--include", "group/quay-db", "--dry-run"]).await.success().json();
     assert_eq!(plan["totals"]["create"], lost.len());
     assert!(
-        plan["warnings"][0].as_str().is_some_and(|words| words.contains("logs everybody out")),
+        plan["warnings"][0].as_str().is_some_and(|words| words.contains("logs all users out")),
         "{plan}"
     );
     assert!(neuvector.controller().await.has_session(&session));
@@ -80,7 +80,7 @@ async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer
     part(&["--include", "group/quay-db"]).await.assert_refused(
         "short",
         Code::Unavailable,
-        &["lacks keys of policy"],
+        &["keys are missing from policy"],
     );
     neuvector.controller().await.fault(Fault::ImportSkips { endpoint: "group".to_owned() });
     assert_eq!(
@@ -161,7 +161,8 @@ async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer
         .await;
     let federation = part(&["--include", "federation/membership"]).await;
     assert!(
-        federation.exit != 0 && federation.stderr.contains("by the controllers' volume"),
+        federation.exit != 0
+            && federation.stderr.contains("through the controllers' persistent volume"),
         "{}",
         federation.stderr
     );
@@ -186,7 +187,7 @@ async fn neuvector_parts_by_rest_keep_sessions_and_say_what_will_differ() {
         .map(|name| ["--include", name])
         .concat();
     let report = part(&chosen).await.success().json();
-    assert!(report["warnings"].to_string().contains("new id"), "{report}");
+    assert!(report["warnings"].to_string().contains("new ID"), "{report}");
     assert_eq!(ids(&neuvector, ORDER).await, [9, 1, 2, 3]);
     let (deny, now) = (ids(&neuvector, DENY_ORDER).await, state(&neuvector).await);
     assert!(deny.len() == 2 && deny[0] == 1001, "{deny:?}");
@@ -209,7 +210,11 @@ async fn neuvector_parts_by_rest_keep_sessions_and_say_what_will_differ() {
         "{}",
         system.stderr
     );
-    part(&[]).await.assert_refused("whole", Code::InvalidArgument, &["is for a part"]);
+    part(&[]).await.assert_refused(
+        "whole",
+        Code::InvalidArgument,
+        &["applies only to a partial restore"],
+    );
 }
 
 #[tokio::test]
@@ -227,7 +232,7 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
     whole(&["--on-conflict", "skip"]).await.assert_refused(
         "skip",
         Code::InvalidArgument,
-        &["for a part"],
+        &["applies only to a partial restore"],
     );
 
     let keys = neuvector.keys().await;
@@ -257,7 +262,7 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
         let report = whole(&OVERWRITE).await.success().json();
         assert!(
             report["report"]["safety_file"].is_string()
-                && report["warnings"].to_string().contains("logs everybody out")
+                && report["warnings"].to_string().contains("logs all users out")
         );
         assert_eq!(neuvector.controller().await.imports().len() - before, imports, "{fault:?}");
         assert_eq!(state(&neuvector).await, then, "{fault:?}");
@@ -271,7 +276,7 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
     whole(&["--dry-run"]).await.assert_refused(
         "a reader",
         Code::PermissionDenied,
-        &["takes nothing"],
+        &["accepts none of the available credentials"],
     );
     assert!(!neuvector.controller().await.requests().contains(&"POST /v1/auth".to_owned()));
     change(&neuvector, "apikey/admin", |key| *key = admin).await;
@@ -294,7 +299,7 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
     whole(&OVERWRITE).await.assert_refused(
         "shut",
         Code::PermissionDenied,
-        &["takes nothing that is at hand"],
+        &["accepts none of the available credentials"],
     );
     let key = neuvector.directory().join("admin.key");
     whole(&[&OVERWRITE[..], &["--neuvector-key-file", text(&key)]].concat()).await.success();

@@ -216,7 +216,7 @@ async fn vault_troubles_are_findings_that_end_with_their_cause() {
 
     std::fs::remove_file(vault.path("init.json")).expect("it was there");
     let (point, proof) = back_up(&agent).await;
-    assert_eq!(proof, "unproved unseal keys out of reach: whole, not opened");
+    assert_eq!(proof, "unproved intact, but not decrypted: the unseal keys are unavailable");
     assert_findings(&agent, &["vault-keys-out-of-reach"]).await;
     // Those of the point before are of the same generation.
     assert_eq!(item(&show(&agent, point).await, "keys.json")["secret"], true);
@@ -224,7 +224,7 @@ async fn vault_troubles_are_findings_that_end_with_their_cause() {
     vault.keys_file();
     vault.rekey().await;
     let (point, proof) = back_up(&agent).await;
-    assert_eq!(proof, "failed the unseal keys do not open the snapshot");
+    assert_eq!(proof, "failed the unseal keys do not decrypt the snapshot");
     assert_findings(&agent, &["vault-keys-wrong"]).await;
     let shown = show(&agent, point).await;
     assert!(item(&shown, "keys.json").is_null() && !item(&shown, "vault.snap").is_null());
@@ -246,9 +246,9 @@ async fn vault_troubles_are_findings_that_end_with_their_cause() {
         Cli::finish(agent.cli.command_for_people(&["backup", "now", "--config", text(&config)]))
             .await
             .stderr;
-    assert!(told.contains("the agent waits") && told.matches("is sealed").count() == 2, "{told}");
+    assert!(told.contains("(timeout 1 s)") && told.matches("is sealed").count() == 2, "{told}");
     assert_findings(&agent, &["not-ready", "out-of-reach"]).await;
-    assert!(agent.log().text().contains("is waited for"));
+    assert!(agent.log().text().contains("source is not ready"));
     vault.unseal(0).await;
     vault.leader().await;
     proved(&agent).await;
@@ -270,7 +270,10 @@ async fn vault_with_auto_unseal_is_kept_unproved_comes_back_and_is_refused_when_
     let vault = Vault::start(test, plan.clone()).await.expect("it started once");
     let (_fleet, agent) = enrol(&table(&vault).await).await;
     let (point, proof) = back_up(&agent).await;
-    assert!(proof.starts_with("unproved auto-unseal"), "{proof}");
+    assert!(
+        proof.starts_with("unproved intact, but not decrypted: Vault uses auto-unseal"),
+        "{proof}"
+    );
     assert_findings(&agent, &["vault-seal-unreadable"]).await;
     assert!(item(&show(&agent, point).await, "")["about"].to_string().contains("transit seal"));
 
@@ -286,7 +289,7 @@ async fn vault_with_auto_unseal_is_kept_unproved_comes_back_and_is_refused_when_
     assert_eq!(fresh.get("secret/first").await["is"], "there");
 
     service.call("POST", "auth/token/revoke", json!({"token": token})).await;
-    refused(&agent).await.assert_refused("200 and a cut body", Code::Unavailable, &["cut short"]);
+    refused(&agent).await.assert_refused("200 and a cut body", Code::Unavailable, &["truncated"]);
     assert_findings(&agent, &["out-of-reach", "snapshot-spoilt"]).await;
 }
 
@@ -302,8 +305,10 @@ async fn vault_that_is_waited_for_keeps_no_agent_from_stopping() {
     );
     let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &files, &table).await;
     let stopping = async {
-        tests::wait::until_so("it waits", async || agent.log().text().contains("is waited for"))
-            .await;
+        tests::wait::until_so("it waits", async || {
+            agent.log().text().contains("source is not ready")
+        })
+        .await;
         let id = i32::try_from(agent.process_id()).ok().and_then(rustix::process::Pid::from_raw);
         rustix::process::kill_process(id.expect("a process"), rustix::process::Signal::TERM)
             .expect("sent");

@@ -159,7 +159,7 @@ async fn vault_snapshots_that_are_cut_or_stall_are_refused_and_a_rekey_on_the_wa
             Either::Left((done, _)) => panic!("cuts from {first}: {}{}", done.stdout, done.stderr),
             Either::Right(((), backup)) => backup.await,
         };
-        done.assert_refused("cut", Code::Unavailable, &["thrown away"]);
+        done.assert_refused("cut", Code::Unavailable, &["discarded"]);
     }
     assert_findings(&agent, &["out-of-reach", "snapshot-spoilt"]).await;
 
@@ -170,7 +170,7 @@ async fn vault_snapshots_that_are_cut_or_stall_are_refused_and_a_rekey_on_the_wa
         flowing.to.closed().await;
     };
     assert_eq!(join(proved(&agent), stalling).await.0, 1);
-    assert!(agent.log().text().contains("it sent nothing more for 4 s"));
+    assert!(agent.log().text().contains("the download stalled for 4 s"));
     assert_findings(&agent, &[]).await;
 
     let (flowing, old) = (vault.tap.next(), item(&show(&agent, 1).await, "")["about"].clone());
@@ -235,17 +235,24 @@ async fn vault_whole_snapshots_do_not_count_of_a_leader_that_was_elected_again_o
     refused(&agent).await.assert_refused(
         "another term of office",
         Code::Unavailable,
-        &["did not lead to its end"],
+        &["lost leadership"],
     );
     stub.conduct().is_reelected = false;
     stub.conduct().takes_canaries = true;
-    refused(&agent).await.assert_refused("a stale state", Code::Unavailable, &["lacks a write"]);
+    refused(&agent).await.assert_refused(
+        "a stale state",
+        Code::Unavailable,
+        &["a write that Vault acknowledged"],
+    );
     stub.conduct().takes_canaries = false;
     assert_eq!((proved(&agent).await, stub.conduct().asked), (1, 9));
 
     let damaged = made::clear("logical/m/db", [&[0, 0, 0, 1, 2][..], &[7; 40]].concat());
     stub.conduct().snapshot = these(made::archive(vec![mounts(), damaged]));
-    assert_eq!(crate::vault::back_up(&agent).await.1, "failed not all of the snapshot opens");
+    assert_eq!(
+        crate::vault::back_up(&agent).await.1,
+        "failed part of the snapshot cannot be decrypted"
+    );
     assert_findings(&agent, &["vault-damaged"]).await;
 }
 

@@ -116,16 +116,16 @@ async fn vault_snapshot_files_say_what_would_open_them() {
         );
         for (arguments, code, words) in [
             ("verify rekeyed.snap --keys shares-1.json", Code::WrongKey, "another generation"),
-            ("ls one-term.snap", Code::KeyMissing, "wants 3 of 5 unseal keys"),
+            ("ls one-term.snap", Code::KeyMissing, "requires 3 of 5 unseal keys"),
             ("list transit-seal.snap --keys shares-1.json", Code::KeyMissing, "auto-unseal"),
-            ("verify shares-1.json", Code::InvalidArgument, "it is JSON"),
+            ("verify shares-1.json", Code::InvalidArgument, "the content is JSON"),
             (
                 "verify ../consul/consul-1.7.3.snap",
                 Code::InvalidArgument,
-                "`strongroom consul` reads it",
+                "use `strongroom consul`",
             ),
             ("verify nowhere.snap", Code::LocalIo, "nowhere.snap"),
-            ("list one-term.snap --keys one-term.snap", Code::KeyMissing, "holds no unseal keys"),
+            ("list one-term.snap --keys one-term.snap", Code::KeyMissing, "no unseal keys found"),
             (
                 "list one-term.snap shop --keys shares-1.json",
                 Code::NothingMatches,
@@ -139,7 +139,7 @@ async fn vault_snapshot_files_say_what_would_open_them() {
             (
                 "get one-term.snap transit/keys/a --keys shares-1.json",
                 Code::NothingMatches,
-                "a mount of transit",
+                "a mount of type transit",
             ),
             (
                 "get one-term.snap secret/app/db --version 9 --keys shares-1.json",
@@ -149,7 +149,7 @@ async fn vault_snapshot_files_say_what_would_open_them() {
             (
                 "get one-term.snap legacy/app/smtp --version 1 --keys shares-1.json",
                 Code::InvalidArgument,
-                "keeps none",
+                "does not keep versions",
             ),
         ] {
             let words_of: Vec<&str> = ["vault"].into_iter().chain(arguments.split(' ')).collect();
@@ -157,7 +157,7 @@ async fn vault_snapshot_files_say_what_would_open_them() {
         }
         if set.join("kubevault-objects.yaml").exists() {
             let cut = run(&set, &["vault", "verify", "cut-body-status-200.snap"]).await;
-            cut.assert_refused("ten bytes", Code::Damaged, &["cut short", "status 200"]);
+            cut.assert_refused("ten bytes", Code::Damaged, &["truncated", "status 200"]);
             let by_secret = run(
                 &set,
                 &["vault", "verify", "two-terms.snap", "--keys", "kubevault-objects.yaml"],
@@ -184,7 +184,7 @@ async fn vault_snapshot_files_are_compared_and_values_shown_only_when_asked_for(
         assert_eq!(
             shown(&set, &diff).await,
             "+ secret/after-rotate (versions 1)\n~ secret/app/db (versions 1-3 -> 1-4)\n    ~ password\n\
-             secrets: 1 added, 0 removed, 1 changed\nother unseal keys open the newer one\n"
+             secrets: 1 added, 0 removed, 1 changed\nVault was rekeyed: the newer snapshot requires different unseal keys\n"
         );
         let hidden = run(&set, &diff).await.success().json();
         assert_eq!(
@@ -260,7 +260,7 @@ async fn vault_files_in_the_layout_of_openbao_open_with_their_namespaces() {
     run(&["verify", "moved.snap"]).await.assert_refused(
         "an entry elsewhere",
         Code::Damaged,
-        &["does not open"],
+        &["an entry cannot be decrypted"],
     );
 }
 
@@ -309,6 +309,6 @@ async fn consul_snapshot_files_give_every_key_that_the_api_gave() {
             );
         }
         let other = run(&set, &["consul", "verify", "../vault/one-term.snap"]).await;
-        other.assert_refused("Vault's", Code::InvalidArgument, &["`strongroom vault` reads it"]);
+        other.assert_refused("Vault's", Code::InvalidArgument, &["use `strongroom vault`"]);
     }
 }

@@ -222,7 +222,7 @@ async fn kubevault_needs_its_app_binding_alone_and_gets_older_keys_back_with_an_
     restore(&agent, point, &back).await.assert_refused(
         "not taken",
         Code::Unavailable,
-        &["has its keys back"],
+        &["previous keys were restored"],
     );
     assert_eq!(unsealers(&server, PREFIX).await, vault.keys);
     vault.tap.refuse_restores(false);
@@ -269,7 +269,9 @@ async fn kubevault_objects_as_they_are_give_a_proved_point_or_a_finding() {
         enrol(&source(&server, &format!("address = {:?}\nwait_seconds = 2\n", stub.address())))
             .await;
     server.delete(KEYS).await;
-    assert!(back_up(&agent).await.1.starts_with("unproved unseal keys out of reach"));
+    assert!(
+        back_up(&agent).await.1.starts_with("unproved intact, but not decrypted: the unseal keys")
+    );
     assert_findings(&agent, &["vault-keys-at-risk", "vault-keys-out-of-reach"]).await;
     put(&server, &objects[3]).await;
     assert_eq!(
@@ -281,7 +283,7 @@ async fn kubevault_objects_as_they_are_give_a_proved_point_or_a_finding() {
     put(&server, &vault_server(&json!({"raft": {}}), "Critical")).await;
     proved(&agent).await;
     assert_findings(&agent, &["not-ready", "vault-wipe-out"]).await;
-    assert!(agent.log().text().contains("the VaultServer vault is Critical, not Ready"));
+    assert!(agent.log().text().contains("VaultServer vault is Critical, not Ready"));
     put(&server, &objects[0]).await;
     let changed = |key: &str, value: Value| {
         let mut binding = objects[1].clone();

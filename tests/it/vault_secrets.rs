@@ -127,7 +127,7 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
     into(&[&gone[..], &["--secret-version", "1"]].concat()).await.success();
     assert_eq!(vault.get("secret/shop/gone").await["key"], "hunter-old");
     let destroyed = into(&["--include", "secret/shop/db", "--secret-version", "1"]).await;
-    destroyed.assert_refused("destroyed", Code::Partial, &["no value of version 1"]);
+    destroyed.assert_refused("destroyed", Code::Partial, &["no data for version 1"]);
     into(&["--secret-version", "1"]).await.assert_refused(
         "of nothing",
         Code::InvalidArgument,
@@ -158,7 +158,11 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
         text(&narrow),
     ])
     .await;
-    done.assert_refused("outside of its folder", Code::Partial, &["secret/other", "may not read"]);
+    done.assert_refused(
+        "outside of its folder",
+        Code::Partial,
+        &["secret/other", "lacks read permission"],
+    );
     assert_eq!(outcome(&done.json(), "secret/shop/api"), "overwritten");
 
     vault.call("DELETE", "sys/mounts/secret", Value::Null).await;
@@ -188,7 +192,7 @@ async fn vault_secrets_that_somebody_writes_after_the_plan_stay_theirs() {
         };
         let arguments = ["--to-vault", "--include", path, "--on-conflict", "overwrite"];
         let (done, ()) = futures::future::join(restore(&agent, point, &arguments), writing).await;
-        done.assert_refused(path, Code::Partial, &["somebody wrote it"]);
+        done.assert_refused(path, Code::Partial, &["modified after the restore was planned"]);
         assert_eq!(vault.get(path).await["is"], "newest");
     }
 }
@@ -255,12 +259,12 @@ async fn vault_secrets_keep_their_versions_settings_and_numbers_or_the_restore_s
     let policy = "path \"secret/data/*\" { capabilities = [\"create\", \"read\", \"update\"] }";
     let token = vault.file("narrow", &vault.token("data", policy).await);
     let by_token = ["--include", "secret/app/db", "--vault-token-file", text(&token)];
-    into(&by_token).await.assert_refused("fewer versions", Code::NotEqual, &["version 1 is not"]);
+    into(&by_token).await.assert_refused("fewer versions", Code::NotEqual, &["version 1 was not"]);
     vault.file("narrow", "hvs.ended");
     into(&by_token).await.assert_refused(
         "no token",
         Code::PermissionDenied,
-        &["does not know the token"],
+        &["does not recognize the token"],
     );
 
     let files =

@@ -34,7 +34,7 @@ async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_i
     let diff = overwrite(&agent, point, &["--diff"]).await.success().json();
     assert_eq!(
         diff["diff"][0]["changes"].as_array().expect("changes")[1..],
-        ["legacy/later: not in the point", "secret/first: differs"]
+        ["legacy/later: not in the backup", "secret/first: differs"]
     );
     let weak = vault.file("weak", &vault.token("sample", SAMPLE_POLICY).await);
     overwrite(&agent, point, &["--vault-token-file", text(&weak)]).await.assert_refused(

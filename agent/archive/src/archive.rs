@@ -108,17 +108,20 @@ fn is_tar(head: &[u8]) -> bool {
 fn looks_like(head: &[u8]) -> &'static str {
     let text = head.trim_ascii_start();
     match head {
-        [] => "empty, as a standby's answer is when nobody follows it to the leader",
-        _ if text.starts_with(b"{\"errors\"") => "a server's refusal, saved in its place",
+        [] => {
+            "empty (a standby node returns an empty body when its redirect to the leader is not \
+         followed)"
+        }
+        _ if text.starts_with(b"{\"errors\"") => "an error response from the server",
         _ if text.starts_with(b"{") => "JSON",
-        _ if text.starts_with(b"<") => "a web page",
-        [b'P', b'K', 3, 4, ..] => "a zip file: unpack it",
-        [0x28, 0xb5, 0x2f, 0xfd, ..] => "packed by zstd, as the coordinators' own snapshots are",
+        _ if text.starts_with(b"<") => "an HTML page",
+        [b'P', b'K', 3, 4, ..] => "a zip archive (unzip it first)",
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => "zstd-compressed, like a coordinator snapshot",
         _ if head.get(16..20) == Some(&[0xed, 0xda, 0x0c, 0xed]) => {
-            "a server's own database, such as vault.db"
+            "a server's database file, such as vault.db"
         }
         _ if head.iter().take(512).all(|byte| *byte >= b' ' || byte.is_ascii_whitespace()) => {
-            "text"
+            "plain text"
         }
         _ => "neither gzip nor tar",
     }
@@ -179,7 +182,7 @@ pub(crate) fn read(
     let mut rest = tar.into_inner();
     let mut members = match members {
         Err(Flaw::Damaged(_)) if rest.is_over && rest.bytes > 0 => {
-            return Err(Flaw::Cut("within its tar"));
+            return Err(Flaw::Cut("inside the tar archive"));
         }
         members => members?,
     };
@@ -190,12 +193,12 @@ pub(crate) fn read(
     let sums = sums?;
     check_sums(&sums, &Sha256::digest(&meta), &state.sum)?;
     let meta: Meta = serde_json::from_slice(&meta)
-        .map_err(|_| Flaw::Other("an archive whose meta.json is not Raft's"))?;
+        .map_err(|_| Flaw::Other("an archive whose meta.json is not Raft snapshot metadata"))?;
     if meta.version != 1 {
-        return Err(Flaw::Unknown("meta.json has a version after 1"));
+        return Err(Flaw::Unknown("meta.json has a format version other than 1"));
     }
     if meta.size != state.bytes {
-        return Err(Flaw::Damaged("state.bin is not as long as meta.json says"));
+        return Err(Flaw::Damaged("the size of state.bin does not match meta.json"));
     }
     if let Some(flaw) = state.flaw {
         return Err(flaw);
@@ -208,30 +211,30 @@ fn members<R: Read>(
     read_state: &mut dyn FnMut(&mut dyn BufRead) -> Result<(), Flaw>,
 ) -> Result<Members, Flaw> {
     let mut members = Members::default();
-    let between = Flaw::at("before its last member");
+    let between = Flaw::at("before the last archive member");
     for entry in tar.entries().map_err(&between)? {
         let mut entry = match entry.map_err(&between) {
             Err(Flaw::Damaged(what)) if members.order.is_empty() && what.contains("tar") => {
-                return Err(Flaw::Other("gzip around something that is no tar"));
+                return Err(Flaw::Other("gzip data that does not contain a tar archive"));
             }
             entry => entry?,
         };
         let name = entry.path_bytes().into_owned();
         let Some(name) = NAMES.into_iter().find(|known| known.as_bytes() == name) else {
             return Err(match members.order.is_empty() {
-                true => Flaw::Other("an archive of other files"),
-                false => Flaw::Damaged("it has a member that no snapshot has"),
+                true => Flaw::Other("an archive of unrelated files"),
+                false => Flaw::Damaged("the archive has an unexpected member"),
             });
         };
         if members.order.contains(&name) || !entry.header().entry_type().is_file() {
-            return Err(Flaw::Damaged("a member is there twice, or is no file"));
+            return Err(Flaw::Damaged("an archive member is duplicated or is not a regular file"));
         }
         members.order.push(name);
         members.taken = members.taken.max(entry.header().mtime().unwrap_or(0));
         let (at, size) = (entry.raw_file_position(), entry.size());
         members.end = at.saturating_add(size.div_ceil(BLOCK).saturating_mul(BLOCK));
         if name == "state.bin" {
-            let within = Flaw::at("within state.bin");
+            let within = Flaw::at("inside state.bin");
             let summed = Counted::new(&mut entry, Some(Sha256::new()));
             let mut from = BufReader::with_capacity(BUFFER, summed);
             let flaw = match read_state(&mut from) {
@@ -246,12 +249,14 @@ fn members<R: Read>(
             let sum = sum.unwrap_or_default().finalize().into();
             members.state = Some(State { at, bytes, sum, flaw });
         } else if size > SMALL_BYTES_MAX {
-            return Err(Flaw::Damaged("a member beside state.bin is larger than 1 MiB"));
+            return Err(Flaw::Damaged(
+                "an archive member other than state.bin is larger than 1 MiB",
+            ));
         } else {
             let mut bytes = Vec::new();
             entry.read_to_end(&mut bytes).map_err(&between)?;
             if (bytes.len() as u64) < size {
-                return Err(Flaw::Cut("within a member"));
+                return Err(Flaw::Cut("inside an archive member"));
             }
             members.small.insert(name, bytes);
         }
@@ -266,26 +271,26 @@ fn end<R: Read>(
 ) -> Result<Option<&'static str>, Flaw> {
     let mut after = Vec::new();
     let read = rest.by_ref().take(PADDING_MAX).read_to_end(&mut after);
-    read.map_err(Flaw::at("before the end of its gzip"))?;
+    read.map_err(Flaw::at("before the end of the gzip stream"))?;
     if !rest.is_over || after.iter().any(|byte| *byte != 0) {
-        return Err(Flaw::Damaged("something follows the end of its tar"));
+        return Err(Flaw::Damaged("unexpected data follows the tar archive"));
     }
     let padding = rest.bytes.saturating_sub(members.end);
     if padding < 2 * BLOCK {
-        return Err(Flaw::Cut("before the end of its tar"));
+        return Err(Flaw::Cut("before the end of the tar archive"));
     }
     let Tar::Packed(gzip) = &mut rest.from else {
-        return Ok(Some("its gzip was taken off"));
+        return Ok(Some("it is not gzip-compressed"));
     };
     if !gzip.get_mut().fill_buf().map_err(Flaw::Unreadable)?.is_empty() {
-        return Err(Flaw::Damaged("something follows the end of its gzip"));
+        return Err(Flaw::Damaged("unexpected data follows the gzip stream"));
     }
     Ok(match padding == 2 * BLOCK {
         true if NAMES.starts_with(&members.order) => None,
         // Whatever is missing is told by its name.
         true if members.order.len() < 3 => None,
-        true => Some("its members are in another order"),
-        false => Some("its tar ends with more than two empty blocks"),
+        true => Some("its members are in the wrong order"),
+        false => Some("the tar archive ends with more than two empty blocks"),
     })
 }
 
@@ -295,13 +300,13 @@ fn check_sums(sums: &[u8], meta: &[u8], state: &[u8]) -> Result<(), Flaw> {
         text.lines().map(|line| line.split_whitespace().collect()).collect();
     let has = |name: &str, sum: &[u8]| lines.iter().any(|line| *line == [&hex::encode(sum), name]);
     if !has("meta.json", meta) {
-        return Err(Flaw::Damaged("meta.json is not what SHA256SUMS says"));
+        return Err(Flaw::Damaged("the checksum of meta.json does not match SHA256SUMS"));
     }
     if !has("state.bin", state) {
-        return Err(Flaw::Damaged("state.bin is not what SHA256SUMS says"));
+        return Err(Flaw::Damaged("the checksum of state.bin does not match SHA256SUMS"));
     }
     match lines.len() {
         2 => Ok(()),
-        _ => Err(Flaw::Damaged("SHA256SUMS names more than its two members")),
+        _ => Err(Flaw::Damaged("SHA256SUMS lists more than two files")),
     }
 }

@@ -11,28 +11,28 @@ use crate::Product;
 #[derive(Debug, thiserror::Error)]
 pub enum Flaw {
     /// It is something else.
-    #[error("it is no snapshot of Vault or Consul: it is {0}")]
+    #[error("not a Vault or Consul snapshot: the content is {0}")]
     Other(&'static str),
     /// It is the other product's.
-    #[error("it is a snapshot of {}", .0.name())]
+    #[error("this is a {} snapshot", .0.name())]
     OtherProduct(Product),
     /// It ends too early.
-    #[error("it is cut short: it ends {0}")]
+    #[error("the snapshot is truncated: it ends {0}")]
     Cut(&'static str),
     /// A member is not there.
-    #[error("it lacks {0}")]
+    #[error("the snapshot is missing {0}")]
     Lacks(&'static str),
     /// Its bytes are not what they were.
-    #[error("it is damaged: {0}")]
+    #[error("the snapshot is damaged: {0}")]
     Damaged(&'static str),
     /// Its members are whole, and it is packed otherwise than servers take it.
-    #[error("its members are whole, but servers may refuse it: {0}")]
+    #[error("the snapshot is intact but was repacked, so servers may reject it: {0}")]
     Repacked(&'static str),
     /// It is of a form that came after this program.
-    #[error("this version cannot read it: {0}")]
+    #[error("this version of strongroom cannot read the snapshot: {0}")]
     Unknown(&'static str),
     /// Whoever holds its bytes failed.
-    #[error("it cannot be read: {0}")]
+    #[error("cannot read the snapshot: {0}")]
     Unreadable(#[source] io::Error),
 }
 
@@ -43,9 +43,9 @@ impl Flaw {
             _ if error.raw_os_error().is_some() => Self::Unreadable(error),
             ErrorKind::UnexpectedEof => Self::Cut(place),
             ErrorKind::InvalidInput | ErrorKind::InvalidData => {
-                Self::Damaged("its gzip is not what was written")
+                Self::Damaged("the gzip stream is corrupt")
             }
-            _ => Self::Damaged("its tar has a header that is none"),
+            _ => Self::Damaged("the tar archive has an invalid header"),
         }
     }
 
@@ -65,21 +65,27 @@ impl Flaw {
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::Other(_) => {
-                "give the file that `vault operator raft snapshot save` or `consul snapshot save` wrote"
+                "pass a file created by `vault operator raft snapshot save` or `consul snapshot \
+                 save`"
             }
-            Self::OtherProduct(Product::Vault) => "`strongroom vault` reads it",
-            Self::OtherProduct(Product::Consul) => "`strongroom consul` reads it",
+            Self::OtherProduct(Product::Vault) => "use `strongroom vault` to read it",
+            Self::OtherProduct(Product::Consul) => "use `strongroom consul` to read it",
             Self::Cut(_) | Self::Lacks(_) => {
-                "no key opens it, and no server may be given it: take another snapshot. Vault sends such \
-                 files with status 200 when its seal does not work; its log says so"
+                "take a new snapshot. This file cannot be decrypted and must not be restored to \
+                 a server. Vault returns such files with status 200 when its seal is not \
+                 working, so check the Vault log"
             }
-            Self::Damaged(_) => "no key opens it: take another copy, or another snapshot",
+            Self::Damaged(_) => {
+                "use another copy or take a new snapshot; no key can decrypt this file"
+            }
             Self::Repacked(_) => {
-                "`list` and `get` read it as it is; for a server: unpack it, then `tar -b 1 -czf FILE \
-                 meta.json state.bin SHA256SUMS*`"
+                "`list` and `get` can read this file. To restore it to a server, unpack it, \
+                 then run `tar -b 1 -czf FILE meta.json state.bin SHA256SUMS*`"
             }
-            Self::Unknown(_) => "use a newer strongroom",
-            Self::Unreadable(_) => "see that it is a file, and that this user may read it",
+            Self::Unknown(_) => "upgrade strongroom",
+            Self::Unreadable(_) => {
+                "check that the path is a file and that you have permission to read it"
+            }
         }
     }
 }

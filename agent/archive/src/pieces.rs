@@ -115,7 +115,7 @@ impl Pieces {
             && let Stage::State(records) = std::mem::replace(&mut self.stage, Stage::End)
         {
             let mut tar = records.into_inner().into_inner().into_inner();
-            tar.read_to_end(&mut self.ready).map_err(Flaw::at("behind state.bin"))?;
+            tar.read_to_end(&mut self.ready).map_err(Flaw::at("after state.bin"))?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ const DEPTH_MAX: usize = 64;
 /// A map of one, and its key.
 const CONSUL_HEADER: &[u8] = b"\x81\xa9LastIndex";
 const CONSUL_KEY: u8 = 2;
-const UNEVEN: Flaw = Flaw::Damaged("state.bin has a record that is none");
+const UNEVEN: Flaw = Flaw::Damaged("state.bin contains an invalid record");
 
 #[derive(Message)]
 struct StorageEntry {

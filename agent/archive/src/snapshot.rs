@@ -106,7 +106,9 @@ impl Snapshot {
             (Product::Vault, Some(sealed)) if !sealed.is_empty() => drop(snapshot.vault(None)?),
             (Product::Vault, _) => return Err(Flaw::Lacks(SEALED_SUMS)),
             (Product::Consul, Some(_)) => {
-                return Err(Flaw::Damaged("it has a member that none of Consul has"));
+                return Err(Flaw::Damaged(
+                    "the archive has a member that Consul snapshots do not have",
+                ));
             }
             (Product::Consul, None) => {}
         }
@@ -143,7 +145,7 @@ impl Snapshot {
     pub(crate) fn each(&self, see: &mut dyn FnMut(Record) -> Result<(), Flaw>) -> Result<(), Flaw> {
         match each(&*self.bytes, see)?.1.sums == self.archive.sums {
             true => Ok(()),
-            false => Err(Flaw::Damaged("it was changed while it was read")),
+            false => Err(Flaw::Damaged("the file changed while it was being read")),
         }
     }
 }

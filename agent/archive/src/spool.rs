@@ -36,7 +36,9 @@ impl Frames {
     fn open(&mut self, frame: &mut [u8], tag: [u8; TAG]) -> io::Result<()> {
         let nonce = Nonce::from(self.nonce());
         let opened = self.cipher.decrypt_inout_detached(&nonce, &[], frame.into(), &Tag::from(tag));
-        opened.map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the spool was changed"))
+        opened.map_err(|_| {
+            io::Error::new(io::ErrorKind::InvalidData, "the temporary snapshot file was modified")
+        })
     }
 }
 

@@ -36,7 +36,7 @@ pub fn about(export: &Export, key: &str, place: Option<usize>) -> String {
     let is_rule = order::list_of(key).is_some();
     let what = match endpoint::split(key).0 {
         _ if value.is_null() => "not set".to_owned(),
-        _ if order::is_list(key) => format!("the order of {}", count(length(&value), "rule")),
+        _ if order::is_list(key) => format!("order of {}", count(length(&value), "rule")),
         "policy" => {
             format!("{} {} -> {} {}", text("action"), text("from"), text("to"), text("ports"))
         }
@@ -47,7 +47,7 @@ pub fn about(export: &Export, key: &str, place: Option<usize>) -> String {
         }
         "admission_control" if value["enable"] == true => format!("on, {}", text("mode")),
         "admission_control" => "off".to_owned(),
-        "response_rule" => format!("at {} {}", text("event"), text("group")),
+        "response_rule" => format!("on {} {}", text("event"), text("group")),
         "group" => format!("{} {}", text("kind"), text("policy_mode")),
         "process_profile" => count(length(&value["process"]), "rule"),
         "file_monitor" => count(length(&value["filters"]), "filter"),
@@ -64,9 +64,9 @@ pub fn about(export: &Export, key: &str, place: Option<usize>) -> String {
     let is_off = value["Disable"] == true || is_rule && value["disable"] == true;
     let marks = [
         (is_off || key.starts_with("server/") && value["enable"] == false, "disabled"),
-        (is_rule && place.is_none(), "not in force"),
+        (is_rule && place.is_none(), "inactive"),
         (maker(&value) == LEARNED && value["reserved"] != true, "learned"),
-        (maker(&value) == BY_RESOURCE, "by a custom resource"),
+        (maker(&value) == BY_RESOURCE, "managed by a custom resource"),
         (maker(&value) == FEDERATED, "federated"),
     ];
     let marks = marks.into_iter().filter(|(is, _)| *is).map(|(_, mark)| mark);

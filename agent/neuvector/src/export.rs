@@ -109,12 +109,12 @@ impl Export {
     pub fn of_volume(files: &BTreeMap<String, Vec<u8>>) -> Result<Self, Flaw> {
         let header = files.get(VERSION_FILE).and_then(|bytes| proto_types::file_text(bytes));
         let header = header.and_then(|text| serde_json::from_str::<Header>(&text).ok());
-        let header = header
-            .ok_or_else(|| Flaw::Damaged(format!("{VERSION_FILE} is missing, or no version")))?;
+        let header =
+            header.ok_or_else(|| Flaw::Damaged(format!("{VERSION_FILE} is missing or invalid")))?;
         let mut export = Self { header, pairs: BTreeMap::new(), remarks: Vec::new() };
         for (name, bytes) in files.iter().filter(|(name, _)| *name != VERSION_FILE) {
             let text = proto_types::file_text(bytes);
-            let text = text.ok_or_else(|| Flaw::Damaged(format!("{name} is no text")))?;
+            let text = text.ok_or_else(|| Flaw::Damaged(format!("{name} is not a text file")))?;
             export.add_lines(&text, 1).map_err(|flaw| match flaw {
                 Flaw::Damaged(why) => Flaw::Damaged(format!("{name}: {why}")),
                 flaw => flaw,
@@ -141,27 +141,31 @@ impl Export {
                 continue;
             }
             let key = line.strip_prefix(PREFIX).filter(|key| !endpoint::split(key).0.is_empty());
-            let key = key.ok_or_else(|| Flaw::Damaged(format!("line {number} is no key")))?;
+            let key = key.ok_or_else(|| {
+                Flaw::Damaged(format!("line {number} is not a configuration key"))
+            })?;
             let shape = endpoint::of_key(key).map(|endpoint| endpoint.shape);
             let value = match value {
                 Some((value, _)) => value,
                 None if shape.is_some_and(|shape| shape != Shape::Single) || key == "system" => {
-                    return Err(Flaw::Damaged(format!("the key in line {number} has no value")));
+                    return Err(Flaw::Damaged(format!("the key on line {number} has no value")));
                 }
                 None => {
-                    self.remark("its blank lines are gone, which NeuVector needs");
+                    self.remark("the blank lines that NeuVector requires were removed");
                     ""
                 }
             };
             let is_json = || serde_json::from_str::<IgnoredAny>(value).is_ok();
             if shape.is_some() && !value.is_empty() && !is_json() {
                 let number = number + 1;
-                return Err(Flaw::Damaged(format!("line {number} is cut off, or no JSON")));
+                return Err(Flaw::Damaged(format!(
+                    "line {number} is truncated or is not valid JSON"
+                )));
             }
             self.pairs.insert(key.to_owned(), value.to_owned());
         }
         if !text.is_empty() && !text.ends_with('\n') {
-            self.remark("its last line has no end, and NeuVector drops such a line in silence");
+            self.remark("the last line has no newline, so NeuVector would silently drop it");
         }
         Ok(())
     }

@@ -84,19 +84,25 @@ pub enum Seal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Shut {
     /// No Secret at hand has that number.
-    #[error("key {0} is not at hand")]
+    #[error("store Secret key {0} is not available")]
     KeyMissing(u32),
     /// That number is another key here, or the field was changed.
-    #[error("key {0} does not open it")]
+    #[error("store Secret key {0} does not decrypt the field")]
     WrongKey(u32),
     /// A controller that could not open it sealed it once more.
-    #[error("it opens to a sealed text: it was saved while the store Secret was another")]
+    #[error(
+        "the field is encrypted twice, because it was saved while a different store Secret was in \
+     place"
+    )]
     Wrapped,
     /// The vendor's own builds have another fixed key than its public source.
-    #[error("it is under the fixed key of the vendor's build, which is not known here")]
+    #[error(
+        "the field is encrypted with the hard-coded key of the vendor's build, which strongroom \
+     does not have"
+    )]
     OtherBuild,
     /// See [`Seal::Unknown`].
-    #[error("it is not sealed as NeuVector seals")]
+    #[error("the field is not in NeuVector's encryption format")]
     Malformed,
 }
 

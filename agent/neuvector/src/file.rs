@@ -27,10 +27,12 @@ pub(crate) fn text_of(bytes: &[u8]) -> Result<(String, Option<&'static str>), Fl
     }
     let remark = match layers[..] {
         [true] => None,
-        [] => Some("it is unpacked, and NeuVector takes only gzip"),
-        _ => Some("it is wrapped, as the API sends it, and NeuVector takes only the gzip within"),
+        [] => Some("the file is uncompressed, and NeuVector imports only gzip files"),
+        _ => Some(
+            "the file is a raw API response, and NeuVector imports only the gzip file inside it",
+        ),
     };
-    let other = || Flaw::Other("it is neither gzip nor text".to_owned());
+    let other = || Flaw::Other("the file is neither gzip nor text".to_owned());
     Ok((proto_types::file_text(&bytes).ok_or_else(other)?, remark))
 }
 
@@ -39,7 +41,9 @@ fn unpacked(bytes: &[u8]) -> Result<Vec<u8>, Flaw> {
     match MultiGzDecoder::new(bytes).take(BYTES_MAX + 1).read_to_end(&mut text) {
         Ok(length) if length as u64 > BYTES_MAX => Err(Flaw::TooLarge),
         Ok(_) => Ok(text),
-        Err(error) => Err(Flaw::Damaged(format!("its gzip is cut off or changed ({error})"))),
+        Err(error) => {
+            Err(Flaw::Damaged(format!("the gzip stream is truncated or corrupt ({error})")))
+        }
     }
 }
 
@@ -57,7 +61,7 @@ fn first_part(bytes: &[u8], boundary: String) -> Result<Vec<u8>, Flaw> {
     let part = async { parts.next_field().await.ok()??.bytes().await.ok() };
     // All of it is there: nothing is waited for.
     let part = part.now_or_never().flatten();
-    let cut = || Flaw::Damaged("its multipart body is cut off, or was saved as text".to_owned());
+    let cut = || Flaw::Damaged("the multipart body is truncated or was saved as text".to_owned());
     part.map(Vec::from).ok_or_else(cut)
 }
 
@@ -66,17 +70,21 @@ pub(crate) fn what_else(text: &str) -> Flaw {
     let json = serde_json::from_str::<Value>(text).unwrap_or_default();
     Flaw::Other(match json["error"].as_str() {
         Some(error) if json["code"].is_u64() => {
-            format!("it is NeuVector's answer {:?}", error.chars().take(80).collect::<String>())
+            format!(
+                "the file contains the NeuVector error response {:?}",
+                error.chars().take(80).collect::<String>()
+            )
         }
-        _ if text.trim().is_empty() => "it is empty".to_owned(),
+        _ if text.trim().is_empty() => "the file is empty".to_owned(),
         _ if text.starts_with(crate::endpoint::PREFIX) => {
-            "it has no header, as a file of the controllers' volume: name their directory"
+            "the file has no header. If it is from the controllers' persistent volume, pass its \
+             directory instead"
                 .to_owned()
         }
         _ if json["kind"] == "Secret" || text.contains("kind: Secret") => {
-            "it is a Secret, which goes behind --keys".to_owned()
+            "the file is a Kubernetes Secret; pass it with --keys".to_owned()
         }
-        _ if text.contains("apiVersion") => "it has objects of Kubernetes".to_owned(),
-        _ => "its first line is not the header of one".to_owned(),
+        _ if text.contains("apiVersion") => "the file contains Kubernetes objects".to_owned(),
+        _ => "the first line is not an export header".to_owned(),
     })
 }

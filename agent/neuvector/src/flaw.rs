@@ -9,16 +9,16 @@ pub const BYTES_MAX: u64 = 512 << 20;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
     /// It is something else.
-    #[error("it is no export of NeuVector: {0}")]
+    #[error("not a NeuVector export: {0}")]
     Other(String),
     /// It was one.
-    #[error("it is damaged: {0}")]
+    #[error("the export is damaged: {0}")]
     Damaged(String),
     /// It is past the limit.
-    #[error("it has more than 512 MiB when it is unpacked, which is more than is read")]
+    #[error("the export exceeds the limit of 512 MiB uncompressed")]
     TooLarge,
     /// It should hold keys.
-    #[error("it is no store Secret of NeuVector: {0}")]
+    #[error("not a NeuVector store Secret: {0}")]
     NoSecret(String),
 }
 
@@ -39,12 +39,14 @@ impl Flaw {
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::Other(_) | Self::TooLarge => {
-                "give what Settings > Configuration > Export saves, or GET /v1/file/config; or a directory with the \
-                 `.backup` files of the controllers' volume"
+                "pass a file saved by Settings > Configuration > Export or by GET \
+                 /v1/file/config, or a directory with the `.backup` files from the controllers' \
+                 persistent volume"
             }
-            Self::Damaged(_) => "take another copy of it, or an earlier export",
+            Self::Damaged(_) => "use another copy or an earlier export",
             Self::NoSecret(_) => {
-                "give what `kubectl get secret -n neuvector neuvector-store-secret -o yaml` prints"
+                "pass the output of `kubectl get secret -n neuvector neuvector-store-secret -o \
+                 yaml`"
             }
         }
     }

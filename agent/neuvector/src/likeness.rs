@@ -140,7 +140,7 @@ pub struct Side<'e> {
     pub found: &'e Export,
 }
 
-const OF_RESOURCE: &str = "a custom resource decides it";
+const OF_RESOURCE: &str = "managed by a custom resource";
 
 impl<'e> Side<'e> {
     /// Of a key that `wanted` has.
@@ -168,19 +168,19 @@ impl<'e> Side<'e> {
         let names = || changes.iter().map(|change| change.field.clone()).collect();
         match endpoint {
             _ if changes.is_empty() && (found.is_some() || is_list) => Likeness::Equal,
-            "federation" => Likeness::Own("an import leaves the federation as it is"),
+            "federation" => Likeness::Own("imports do not change federation settings"),
             "crd" => Likeness::Own(OF_RESOURCE),
             _ if is_of_resource => Likeness::Own(OF_RESOURCE),
             _ if endpoint::OF_GROUP.contains(&endpoint) && group["kind"] == "ip_service" => {
-                Likeness::Own("a Service of the cluster decides it")
+                Likeness::Own("managed by a Kubernetes Service")
             }
             "domain" if found.is_none() && was["dummy"] != true => {
-                Likeness::Own("the cluster has no such namespace")
+                Likeness::Own("the namespace does not exist in the cluster")
             }
-            _ if endpoint::of_key(key).is_none() => Likeness::Own("this version has no use for it"),
+            _ if endpoint::of_key(key).is_none() => Likeness::Own("not used by this version"),
             _ if found.is_none() => Likeness::Missing,
             _ if maker(&was) == LEARNED && changes.iter().all(|change| is_learned(key, change)) => {
-                Likeness::Own("it has learned more")
+                Likeness::Own("NeuVector has learned more since the backup")
             }
             _ if changes.iter().all(|change| change.is_unopened) => Likeness::Unopened(names()),
             _ => Likeness::Differs(names()),

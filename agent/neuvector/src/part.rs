@@ -163,14 +163,17 @@ fn by_list<'p>(pieces: impl Iterator<Item = &'p Piece>) -> BTreeMap<String, BTre
 fn obstacle(key: &str, past: &Export, live: &Export) -> Option<&'static str> {
     let makers = [past, live].map(|of| maker(&of.value(key)));
     match endpoint::split(key).0 {
-        "federation" => Some("no import writes it: it comes back by the controllers' volume"),
+        "federation" => Some(
+            "imports do not write federation settings; restore them through the controllers' \
+         persistent volume",
+        ),
         name if name == "crd" || makers.contains(&BY_RESOURCE) => {
-            Some("a custom resource decides it: restore that with --to-kubernetes")
+            Some("managed by a custom resource; restore that resource with --to-kubernetes")
         }
         _ if makers[0] == FEDERATED && live.header.exported_from_role != "master" => {
-            Some("it is federated, and this cluster is no primary")
+            Some("the object is federated, and this cluster is not the primary")
         }
-        _ => endpoint::of_key(key).is_none().then_some("this version has no use for it"),
+        _ => endpoint::of_key(key).is_none().then_some("not used by this version"),
     }
 }
 

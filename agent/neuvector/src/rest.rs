@@ -80,14 +80,15 @@ type Refusal = &'static str;
 /// # Errors
 /// Why the REST API cannot bring it back.
 pub fn way(object: &Object<'_>) -> Result<Way, &'static str> {
-    let kind = Kind::of(object.key).ok_or("only an import brings back this kind of object")?;
+    let kind =
+        Kind::of(object.key).ok_or("this kind of object can only be restored by an import")?;
     if !object.wanted.is_object() {
-        return Err("its value in the backup is not an object");
+        return Err("its value in the backup is not a JSON object");
     }
     for value in [Some(object.wanted), object.live].into_iter().flatten() {
         match origin(value) {
-            CUSTOM_RESOURCE => return Err("it belongs to a custom resource of Kubernetes"),
-            FEDERATED => return Err("it belongs to the federation"),
+            CUSTOM_RESOURCE => return Err("managed by a custom resource"),
+            FEDERATED => return Err("managed by the federation"),
             _ => {}
         }
     }
@@ -215,4 +216,4 @@ fn has_other_maker(object: &Object<'_>) -> bool {
 }
 
 const OTHER_MAKER: Refusal =
-    "it is tied to the namespaces of whoever made it, and the REST API cannot set those";
+    "it is scoped to its creator's namespaces, which the REST API cannot set";

@@ -43,11 +43,11 @@ impl StoreSecret {
     pub fn read(bytes: &[u8]) -> Result<Self, Flaw> {
         let none = |why: &str| Flaw::NoSecret(why.to_owned());
         let text = proto_types::file_text(bytes).map(Zeroizing::new);
-        let text = text.ok_or_else(|| none("it is no text"))?;
+        let text = text.ok_or_else(|| none("the file is not text"))?;
         let documents = match serde_json::from_str::<Value>(&text) {
             Ok(document) => vec![document],
             Err(_) => serde_saphyr::from_multiple::<Value>(&text)
-                .map_err(|_| none("it is neither YAML nor JSON"))?,
+                .map_err(|_| none("the file is neither YAML nor JSON"))?,
         };
         let within = documents.iter().filter_map(|list| list["items"].as_array()).flatten();
         let mut objects: Vec<&Value> = documents.iter().chain(within).collect();
@@ -60,7 +60,7 @@ impl StoreSecret {
                 match BASE64_STANDARD.decode(text) {
                     Ok(bytes) => all.push((name, bytes.into())),
                     Err(_) if name.parse::<u32>().is_ok() => {
-                        return Err(none(&format!("its key {name} is not base64")));
+                        return Err(none(&format!("key {name} is not valid base64")));
                     }
                     Err(_) => {}
                 }
@@ -73,7 +73,7 @@ impl StoreSecret {
                 return Ok(secret);
             }
         }
-        Err(none("it has no numbered key in `data`"))
+        Err(none("`data` has no numbered keys"))
     }
 
     /// Whether it has no key.

@@ -97,15 +97,20 @@ impl From<Miss> for RestoreError {
     fn from(miss: Miss) -> Self {
         let remedy = match miss.code() {
             Code::PermissionDenied => {
-                "give a token that may do it: docs/vault.md and docs/consul.md have the policies"
+                "use a token with the required permissions; see docs/vault.md or docs/consul.md \
+                 for the policies"
             }
             Code::Unavailable => {
-                "see that the server runs at that address and has a leader, then give the command again"
+                "check that the server is running at that address and has a leader, then retry"
             }
             Code::NoSpace | Code::LocalIo => {
-                "a snapshot waits, sealed, in TMPDIR: name one with room for it"
+                "set TMPDIR to a writable directory with enough space for an encrypted copy of \
+                 the snapshot"
             }
-            _ => "correct what the sentence names; `--help` has the options of each target",
+            _ => {
+                "fix the reported problem and retry; `strongroom restore --help` lists the flags \
+             for each target"
+            }
         };
         refusal(miss.code(), miss, remedy)
     }
@@ -113,6 +118,6 @@ impl From<Miss> for RestoreError {
 
 impl From<Flaw> for RestoreError {
     fn from(flaw: Flaw) -> Self {
-        refusal(flaw.code(), format!("the snapshot cannot be used: {flaw}"), flaw.remedy())
+        refusal(flaw.code(), format!("cannot use the snapshot: {flaw}"), flaw.remedy())
     }
 }

@@ -21,7 +21,7 @@ pub(crate) enum Miss {
     #[error("{0}")]
     NotReady(String),
     /// It gave one that does not count.
-    #[error("its snapshot was thrown away: {0}")]
+    #[error("the snapshot was discarded: {0}")]
     Spoilt(String),
     /// Nothing helps but a person.
     #[error("{1}")]
@@ -88,7 +88,10 @@ impl Patience {
         let (wait, stall) = (wait.unwrap_or(120), stall.unwrap_or(10));
         for (key, seconds, least) in [("wait_seconds", wait, 0), ("stall_seconds", stall, 1)] {
             if !(least..=SECONDS_MAX).contains(&seconds) {
-                table.problem(key, format!("{seconds}: use {least} to {SECONDS_MAX}"));
+                table.problem(
+                    key,
+                    format!("{seconds} is out of range: use {least} to {SECONDS_MAX}"),
+                );
             }
         }
         Self { wait: Duration::from_secs(wait), stall: Duration::from_secs(stall) }
@@ -122,7 +125,7 @@ impl Patience {
             };
             match &miss {
                 Miss::Spoilt(_) if attempts < ATTEMPTS_MAX => {
-                    tracing::warn!(source, why = %miss, "a snapshot is taken again");
+                    tracing::warn!(source, why = %miss, "retrying the snapshot");
                     tokio::time::sleep(PAUSE * attempts).await;
                     (since, attempts) = (Instant::now(), attempts + 1);
                 }
@@ -133,13 +136,8 @@ impl Patience {
                     if why != told {
                         let seconds = self.wait.as_secs();
                         progress
-                            .waits(&format!("for the source {source}, {seconds} s at most: {why}"));
-                        tracing::warn!(
-                            source,
-                            why,
-                            seconds,
-                            "a source is not ready, and is waited for"
-                        );
+                            .waits(&format!("for source {source} (timeout {seconds} s): {why}"));
+                        tracing::warn!(source, why, seconds, "source is not ready; waiting");
                     }
                     told = why;
                     tokio::time::sleep(PAUSE).await;

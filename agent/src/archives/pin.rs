@@ -36,7 +36,9 @@ impl ServerCertVerifier for Pin {
     ) -> Result<ServerCertVerified, Error> {
         match *shown == self.certificate {
             true => Ok(ServerCertVerified::assertion()),
-            false => Err(Error::General("it shows another certificate than its Secret has".into())),
+            false => Err(Error::General(
+                "the server's certificate does not match the one in its Secret".into(),
+            )),
         }
     }
 

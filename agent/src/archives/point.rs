@@ -48,7 +48,8 @@ impl<'p> Share<'p> {
             Err(roots) if roots.is_empty() => Err(RestoreError::NothingMatches),
             Err(roots) => {
                 let names: Vec<&str> = roots.iter().map(|(root, _)| &*root.key.source).collect();
-                let words = format!("the point has several of them: {}", names.join(", "));
+                let words =
+                    format!("the backup has several matching sources: {}", names.join(", "));
                 Err(refusal(Code::InvalidArgument, words, "choose one with --source"))
             }
         }
@@ -113,8 +114,9 @@ impl<'p> Share<'p> {
         let found =
             [Product::Vault, Product::Consul].into_iter().find_map(|p| self.item(file_of(p)));
         let Some((_, item)) = found else {
-            let remedy = "choose what is to come back with --include, as '**' for all that it has";
-            return Err(refusal(Code::InvalidArgument, "the point has no snapshot", remedy));
+            let remedy = "select the items to restore with --include, or pass --include '**' to restore all \
+             of them";
+            return Err(refusal(Code::InvalidArgument, "the backup has no snapshot", remedy));
         };
         let mut spool = Spool::begin(&std::env::temp_dir()).map_err(ServerError::Spool)?;
         for pieces in item.content.chunks(PIECES_AT_ONCE) {
@@ -141,12 +143,16 @@ pub(crate) async fn keep(
     progress: &Arc<dyn Progress>,
 ) -> Result<Option<Kept>, RestoreError> {
     let file = SafetyFile::begin(point, directory, target.as_ref(), progress).await?;
-    let made = point.env().blocking("make a safety file", move || {
+    let made = point.env().blocking("write a safety file", move || {
         let (entries, _) = list_all(&taken).map_err(|e| RestoreError::SafetySeal(e.into()))?;
         let output = file.seal(Arc::new(taken), entries)?;
         if output.lost.contains(&true) {
-            let words = "the safety file could not be made, so nothing was changed";
-            return Err(refusal(Code::LocalIo, words, "see that the disk of TMPDIR works"));
+            let words = "cannot create the safety file; nothing was changed";
+            return Err(refusal(
+                Code::LocalIo,
+                words,
+                "check the disk that holds TMPDIR for errors",
+            ));
         }
         file.finish(output)
     });

@@ -77,7 +77,7 @@ pub enum ServerError {
     #[error("{0}")]
     Config(String),
     /// It does not answer, or not to the end.
-    #[error("{address} does not answer: {why}")]
+    #[error("cannot reach {address}: {why}")]
     Silent {
         /// Which.
         address: String,
@@ -85,7 +85,7 @@ pub enum ServerError {
         why: String,
     },
     /// It says no.
-    #[error("{address} answers {}: {words}", status.as_u16())]
+    #[error("{address} returned HTTP {}: {words}", status.as_u16())]
     Refused {
         /// Which.
         address: String,
@@ -95,7 +95,7 @@ pub enum ServerError {
         words: String,
     },
     /// This machine's disk does not take what it sends.
-    #[error("a snapshot cannot be written into the spool: {0}")]
+    #[error("cannot write the snapshot to a temporary file: {0}")]
     Spool(#[source] std::io::Error),
 }
 
@@ -125,7 +125,7 @@ pub(super) fn url(address: &str) -> Result<Url, ServerError> {
     };
     Url::parse(address.trim()).ok().filter(is_plain).ok_or_else(|| {
         ServerError::Config(format!(
-            "{address:?} is no address: write https://HOST:PORT, or http://"
+            "invalid address {address:?}: use https://HOST:PORT or http://HOST:PORT"
         ))
     })
 }
@@ -166,7 +166,7 @@ impl Answer {
 
     /// Its body, whatever its status.
     pub(crate) fn body<T: DeserializeOwned>(&self) -> Result<T, ServerError> {
-        let other = |_| self.refusal("that is not the answer of such a server");
+        let other = |_| self.refusal("unexpected response format");
         serde_json::from_slice(&self.body).map_err(other)
     }
 
@@ -194,8 +194,7 @@ impl Server {
     ) -> Result<Self, ServerError> {
         proto::tls::install_crypto_provider();
         let mut base = endpoint.url()?;
-        let unusable =
-            |what: &str| ServerError::Config(format!("{what} is not the PEM it should be"));
+        let unusable = |what: &str| ServerError::Config(format!("{what} is not valid PEM"));
         let mut client = Client::builder()
             .no_proxy()
             .http1_only()
@@ -209,14 +208,15 @@ impl Server {
         } else if let Some(ca) = &endpoint.ca {
             let all =
                 Certificate::from_pem_bundle(ca.as_bytes()).ok().filter(|all| !all.is_empty());
-            client = client.tls_certs_only(all.ok_or_else(|| unusable("the CA"))?);
+            client = client.tls_certs_only(all.ok_or_else(|| unusable("the CA certificate"))?);
         } else if base.scheme() == "http" || endpoint.is_unverified {
             // An image may have no authorities at all.
             client = client.tls_certs_only([]);
         }
         if let Some(pem) = &endpoint.identity {
             let identity = Identity::from_pem(pem.as_bytes());
-            client = client.identity(identity.map_err(|_| unusable("the certificate or its key"))?);
+            client = client
+                .identity(identity.map_err(|_| unusable("the client certificate or its key"))?);
         }
         if let Some(name) = endpoint.server_name.as_ref().filter(|_| base.scheme() == "https") {
             let (host, port) = (base.host_str().unwrap_or_default(), base.port_or_known_default());
@@ -224,7 +224,7 @@ impl Server {
             let found: Vec<SocketAddr> = found.map_err(|error| silent(endpoint, &error))?.collect();
             client = client.resolve_to_addrs(name, &found);
             if base.set_host(Some(name)).is_err() || base.domain().is_none() {
-                return Err(ServerError::Config(format!("{name:?} is no name of a host")));
+                return Err(ServerError::Config(format!("{name:?} is not a valid hostname")));
             }
         }
         let client = client.build().map_err(|error| ServerError::Config(cause(&error)))?;
@@ -383,12 +383,12 @@ impl Request<'_> {
         let mut spool = Spool::begin(directory).map_err(ServerError::Spool)?;
         let first = stall * FIRST_BYTE_STALLS;
         let response = timeout(first, self.built().send()).await;
-        let response = response.map_err(|_| server.stalled("it sent nothing", first))?;
+        let response = response.map_err(|_| server.stalled("no response", first))?;
         let mut response = response.map_err(|error| silent(&server.endpoint, &error))?;
         if response.status() != StatusCode::OK {
             let answer = timeout(stall, server.answer(response)).await;
-            let answer = answer.map_err(|_| server.stalled("it sent nothing", stall))??.ok()?;
-            return Err(answer.refusal("it sent no snapshot"));
+            let answer = answer.map_err(|_| server.stalled("no response", stall))??.ok()?;
+            return Err(answer.refusal("the response is not a snapshot"));
         }
         let headers = response.headers().clone();
         let (sender, mut chunks) = mpsc::channel::<bytes::Bytes>(CHUNKS_MAX);
@@ -401,7 +401,7 @@ impl Request<'_> {
         let reading = async move {
             loop {
                 let chunk = timeout(stall, response.chunk()).await;
-                let chunk = chunk.map_err(|_| server.stalled("it sent nothing more", stall))?;
+                let chunk = chunk.map_err(|_| server.stalled("the download stalled", stall))?;
                 let Some(chunk) = chunk.map_err(|error| silent(&server.endpoint, &error))? else {
                     return Ok(());
                 };
@@ -421,7 +421,9 @@ impl Request<'_> {
     /// Sends a snapshot, if it is exactly as this product writes them: Vault ends at one that lacks a member.
     pub(crate) async fn upload(self, snapshot: &Snapshot) -> Result<Answer, ServerError> {
         let exact = snapshot.require_exact(self.server.product.unwrap_or(snapshot.product));
-        exact.map_err(|flaw| ServerError::Config(format!("the snapshot is not sent: {flaw}")))?;
+        exact.map_err(|flaw| {
+            ServerError::Config(format!("refusing to upload the snapshot: {flaw}"))
+        })?;
         let from = snapshot.bytes().open().map_err(ServerError::Spool)?;
         let chunks = futures::stream::try_unfold(from, |mut from| {
             blocking(move || {

@@ -122,7 +122,7 @@ impl Taken {
             source = self.name,
             finding = trouble.details().finding.name,
             why,
-            "a source needs somebody"
+            "source needs attention"
         );
         self.troubles.push((trouble, why.into_bytes()));
     }
@@ -198,7 +198,7 @@ impl Source for Taken {
 }
 
 fn lost(flaw: agent_archive::Flaw) -> ReadError {
-    tracing::warn!(%flaw, "a snapshot cannot be read out of the spool");
+    tracing::warn!(%flaw, "cannot read the snapshot from its temporary file");
     ReadError::OutOfReach
 }
 

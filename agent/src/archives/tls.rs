@@ -13,7 +13,7 @@ use crate::sources::{Said, Table};
 
 /// One address, or those of several nodes.
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "an address is a text, or a list of texts")]
+#[serde(untagged, expecting = "expected an address or a list of addresses")]
 pub(crate) enum Addresses {
     One(String),
     Several(Vec<String>),
@@ -52,14 +52,14 @@ fn read(limit: InputLimit, path: &Path) -> Result<Zeroizing<String>, ServerError
         ServerError::Config(format!("cannot read {}: {what}", shown::path(path)))
     };
     let bytes = limit.read(path).map_err(|error| problem(&error))?;
-    file_text(&bytes).map(Zeroizing::new).ok_or_else(|| problem(&"it is no text"))
+    file_text(&bytes).map(Zeroizing::new).ok_or_else(|| problem(&"not a text file"))
 }
 
 impl TlsFiles {
     /// With paths as a config means them.
     pub(crate) fn checked(self, table: &mut Table<'_>) -> Self {
         if self.certificate.is_some() != self.key.is_some() {
-            table.problem("certificate", "it goes with `key`: give both, or neither");
+            table.problem("certificate", "set both `certificate` and `key`, or neither");
         }
         let [ca, certificate, key] =
             [self.ca, self.certificate, self.key].map(|path| Some(table.base.join(path?)));
@@ -102,6 +102,6 @@ pub(crate) fn token_of(text: &str) -> Option<Token> {
 /// When it cannot be read, or has something else.
 pub fn read_token(path: &Path) -> Result<Zeroizing<String>, ServerError> {
     token_of(&read(InputLimit::CREDENTIAL, path)?).ok_or_else(|| {
-        ServerError::Config(format!("{} should hold a token and nothing else", shown::path(path)))
+        ServerError::Config(format!("{} must contain only a token", shown::path(path)))
     })
 }

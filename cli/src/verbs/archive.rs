@@ -71,10 +71,10 @@ impl<'a> ArchiveView<'a> {
         let servers: Vec<String> = self.servers.iter().map(|server| plain(&server.id)).collect();
         let (records, bytes) = (count(self.records, "record"), ByteCount::new(self.state_bytes));
         vec![
-            ("file", format!("{file}, a snapshot of {product}")),
-            ("taken", format!("{taken}, at index {index} of term {term}")),
+            ("file", format!("{file} ({product} snapshot)")),
+            ("taken", format!("{taken} (Raft index {index}, term {term})")),
             ("servers", servers.join(", ")),
-            ("whole", format!("gzip, tar, members and sums; {records} in {bytes}")),
+            ("intact", format!("gzip, tar, members and checksums are valid; {records} in {bytes}")),
         ]
     }
 }

@@ -18,40 +18,52 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::Rows;
 
-/// Verbs on snapshots of Consul.
+/// Commands for Consul snapshot files.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List keys with their sizes and flags; no values
+    /// List the KV keys in a snapshot, without their values
+    #[command(after_help = "Examples:
+  # List all keys
+  strongroom consul list consul.snap
+
+  # List the keys under a prefix
+  strongroom consul list consul.snap app/db")]
     #[command(visible_alias = "ls")]
     List(ListArgs),
-    /// Print the value of one key, as it is
+    /// Print the raw value of a KV key
+    #[command(after_help = "Examples:
+  # Print one value
+  strongroom consul get consul.snap app/db/url")]
     Get(GetArgs),
-    /// Check that a snapshot is whole, and say what is in it
+    /// Check a snapshot's integrity and summarize its contents
+    #[command(after_help = "Examples:
+  # Check a snapshot before you restore it
+  strongroom consul verify consul.snap")]
     Verify(VerifyArgs),
 }
 
 /// Arguments of `consul list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// The snapshot
+    /// Consul snapshot file
     file: PathBuf,
-    /// Only this folder or key [default: all]
+    /// List only this key or prefix [default: all]
     path: Option<String>,
 }
 
 /// Arguments of `consul get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// The snapshot
+    /// Consul snapshot file
     file: PathBuf,
-    /// The key, as app/db/url
+    /// Key to print, such as app/db/url
     key: String,
 }
 
 /// Arguments of `consul verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// The snapshot
+    /// Consul snapshot file
     file: PathBuf,
 }
 
@@ -109,8 +121,8 @@ pub(crate) fn run(verb: Verb, context: &Context) -> Result<()> {
 }
 
 fn missing(name: &str) -> CliError {
-    CliError::new(Code::NothingMatches, format!("the snapshot has no key {name}"))
-        .with_remedy("`strongroom consul list FILE` prints those that it has")
+    CliError::new(Code::NothingMatches, format!("key {name} not found in the snapshot"))
+        .with_remedy("run `strongroom consul list FILE` to list the keys")
 }
 
 fn list(file: &Path, folder: &str, context: &Context) -> Result<()> {
@@ -122,7 +134,7 @@ fn list(file: &Path, folder: &str, context: &Context) -> Result<()> {
     }
     keys.sort_by(|a, b| a.key.cmp(&b.key));
     context.screen.show(&ListView { keys }, |view| {
-        let mut rows = Rows::new(&["KEY", "SIZE", "FLAGS", "CHANGED AT INDEX"]);
+        let mut rows = Rows::new(&["KEY", "SIZE", "FLAGS", "MODIFY INDEX"]);
         for KeyView { key, flags, bytes, modify_index, .. } in &view.keys {
             let size = ByteCount::new(*bytes as u64).to_string();
             rows.push([key.clone(), size, flags.to_string(), modify_index.to_string()]);
@@ -160,15 +172,17 @@ fn verify(file: &Path, snapshot: &Snapshot, context: &Context) -> Result<()> {
             format!("{name}: {number}")
         };
         let mut rows = view.archive.rows(context);
-        rows.push(("holds", view.types.iter().map(of_type).collect::<Vec<_>>().join("; ")));
+        rows.push(("contents", view.types.iter().map(of_type).collect::<Vec<_>>().join("; ")));
         if view.has_management_token {
             rows.push((
-                "in clear",
-                "a token that may do everything: keep the file as you keep that".to_owned(),
+                "warning",
+                "the snapshot contains a management token in plaintext; protect the file like \
+                 that token"
+                    .to_owned(),
             ));
         }
         let vault = |folder: &&str| {
-            ("vault", format!("beneath {}: `strongroom vault` opens it", plain(folder)))
+            ("vault", format!("stored under {}; use `strongroom vault` to read it", plain(folder)))
         };
         rows.extend(view.vaults.iter().map(vault));
         sheet(&rows)

@@ -16,21 +16,54 @@ use super::archive::is_within;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 
-/// Verbs on exports of NeuVector.
+/// Commands for NeuVector export files.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Check that an export is whole and that every sealed field opens, and say under which keys
+    /// Check that an export is complete and that its encrypted fields can be decrypted
+    #[command(after_help = "Examples:
+  # Check the structure of an export
+  strongroom neuvector verify NV.conf.gz
+
+  # Also decrypt every encrypted field
+  strongroom neuvector verify NV.conf.gz --keys store-secret.yaml")]
     Verify(verify::VerifyArgs),
-    /// List groups, rules in their order, admission rules, registries, users and all else; no values
+    /// List the configuration keys in an export, without their values
+    ///
+    /// Lists groups, network rules in order, admission rules, registries, users and all other
+    /// settings.
+    #[command(after_help = "Examples:
+  # List everything
+  strongroom neuvector list NV.conf.gz
+
+  # List the network rules in order
+  strongroom neuvector list NV.conf.gz rules")]
     #[command(visible_alias = "ls")]
     List(read::ReadArgs),
-    /// Print values, with their sealed fields in clear
+    /// Print configuration values, with encrypted fields decrypted
+    #[command(after_help = "Examples:
+  # Print a group
+  strongroom neuvector get NV.conf.gz group/web
+
+  # Print an LDAP server, including its bind password
+  strongroom neuvector get NV.conf.gz server/ldap1 --keys store-secret.yaml")]
     Get(read::ReadArgs),
-    /// Say what differs between two exports
+    /// Show the differences between two exports
+    #[command(after_help = "Examples:
+  # List the changed keys and fields
+  strongroom neuvector diff old.conf.gz new.conf.gz
+
+  # Show the old and new values of changed network rules
+  strongroom neuvector diff old.conf.gz new.conf.gz rules --show-values")]
     Diff(diff::DiffArgs),
-    /// Write the files from which starting controllers restore themselves
+    /// Convert an export to the files that controllers load from their persistent volume
+    #[command(after_help = "Examples:
+  # Write the .backup files to a new directory
+  strongroom neuvector split NV.conf.gz --to ./backup --keys store-secret.yaml")]
     Split(write::SplitArgs),
-    /// Write one file as NeuVector's console imports it
+    /// Create an export file that the NeuVector console can import
+    #[command(after_help = "Examples:
+  # Convert a restored backup to an importable file
+  strongroom neuvector join ./restored --to NV.conf.gz")]
     Join(write::JoinArgs),
 }
 
@@ -58,8 +91,8 @@ impl From<FileError> for CliError {
 /// What opens the sealed fields of an export.
 #[derive(Debug, Args)]
 struct KeyArgs {
-    /// The Secret neuvector-store-secret, as YAML or JSON or mounted as a directory; may stand several times [default:
-    /// the one in a directory that was restored from a point]
+    /// The neuvector-store-secret Secret, as YAML, JSON or a mounted directory; repeatable
+    /// [default: the Secret in the restored backup directory]
     #[arg(long, value_name = "FILE")]
     keys: Vec<PathBuf>,
 }
@@ -78,7 +111,7 @@ impl KeyArgs {
             saved.iter().filter(|_| named.is_empty()).filter_map(|saved| saved.secret.as_ref());
         let opener = Opener::of(named.iter().chain(beside));
         let exports: Vec<Export> = saved.into_iter().map(|saved| saved.export).collect();
-        let lost = |_| CliError::new(Code::Internal, "a file was lost");
+        let lost = |_| CliError::new(Code::Internal, "an input file was not read");
         Ok((exports.try_into().map_err(lost)?, opener))
     }
 }
@@ -94,8 +127,10 @@ fn chooser(name: Option<&str>, exports: &[&Export]) -> Result<impl Fn(&str) -> b
     };
     let mut keys = exports.iter().flat_map(|export| export.pairs.keys());
     match name.filter(|_| !keys.any(|key| is_chosen(key))) {
-        Some(name) => Err(CliError::new(Code::NothingMatches, format!("the export has no {name}"))
-            .with_remedy("`strongroom neuvector list FILE` prints what it has")),
+        Some(name) => {
+            Err(CliError::new(Code::NothingMatches, format!("{name} not found in the export"))
+                .with_remedy("run `strongroom neuvector list FILE` to list the keys"))
+        }
         None => Ok(is_chosen),
     }
 }
@@ -105,6 +140,6 @@ fn warn(export: &Export, file: &Path, context: &Context) {
     let lacking = export.lacking();
     if !lacking.is_empty() {
         let (file, lacking) = (agent::shown::path(file), lacking.join(", "));
-        context.screen.warn(&format!("{file} is incomplete: it lacks all of {lacking}"));
+        context.screen.warn(&format!("{file} is incomplete: it has no keys for {lacking}"));
     }
 }

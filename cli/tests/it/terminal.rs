@@ -106,12 +106,12 @@ fn vault_unseal_keys_typed_on_a_terminal_are_not_shown_and_slips_are_asked_again
     let mut script = Command::new("script");
     script.args(["-qec", &get, "/dev/null"]).current_dir(fixtures).env_remove("STRONGROOM_OUTPUT");
     let mut terminal = Terminal::start(&mut script);
-    let mut shown = terminal.shows("unseal key 1 of 2 (not shown): ");
-    assert!(shown.contains("wants 2 of 3 unseal keys"), "{shown}");
+    let mut shown = terminal.shows("unseal key 1 of 2 (hidden): ");
+    assert!(shown.contains("requires 2 of 3 unseal keys"), "{shown}");
     for (typed, answer) in [
-        (&keys[0][..40], "type it again"),
+        (&keys[0][..40], "try again"),
         (keys[0], "2 of 2"),
-        (keys[0], "typed already"),
+        (keys[0], "already entered"),
         (keys[1], "example-3"),
     ] {
         terminal.types(typed);

@@ -14,7 +14,7 @@ use super::secret::{Secret, State, Version};
 use super::unseal::{OpenError, Unsealed};
 use crate::{Flaw, Mark, mark};
 
-const SHUT: Flaw = Flaw::Damaged("an entry does not open under the keyring that it is kept with");
+const SHUT: Flaw = Flaw::Damaged("an entry cannot be decrypted with the snapshot's keyring");
 
 /// What a Vault holds, without values.
 #[derive(Default)]
@@ -64,8 +64,8 @@ impl Outline {
         if let Some(sealed) = &archive.sealed_sums
             && Wrapped::open(sealed, &key).is_none_or(|sums| lines(&sums) != lines(&archive.sums))
         {
-            let what =
-                "its sealed sums are not those of its members, or of other keys than its state";
+            let what = "SHA256SUMS.sealed does not match the archive members, or was encrypted with a \
+                 different key than the state";
             return Err(Flaw::Damaged(what).into());
         }
         let mut reading = Reading::new(mounts::read(&self.core, &barrier)?, archive.taken);
@@ -226,13 +226,15 @@ impl Opened {
                 let plain = self.barrier.open(key, value).ok_or(SHUT)?;
                 let text = if is_versioned { kv::data(&plain)? } else { plain };
                 let data = serde_json::from_slice::<Box<RawValue>>(&text);
-                version.data = Some(data.map_err(|_| Flaw::Unknown("a secret is no JSON"))?);
+                version.data = Some(data.map_err(|_| Flaw::Unknown("a secret is not valid JSON"))?);
                 Ok(())
             })?;
         }
         match wanted.is_empty() {
             true => Ok(secrets),
-            false => Err(Flaw::Damaged("a version that it lists is not in it")),
+            false => Err(Flaw::Damaged(
+                "a secret version is listed in the metadata, but its data is missing",
+            )),
         }
     }
 }

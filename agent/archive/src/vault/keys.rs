@@ -45,10 +45,10 @@ pub struct Keys {
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
     /// It holds none.
-    #[error("{0} holds no unseal keys")]
+    #[error("no unseal keys found in {0}")]
     None(String),
     /// Something that should be one is not.
-    #[error("{place} is no unseal key: {why}")]
+    #[error("{place} is not a valid unseal key: {why}")]
     NoKey {
         /// Where.
         place: String,
@@ -136,8 +136,10 @@ impl Keys {
         let Some(bytes) = readings.find(|bytes| matches!(bytes.len(), 32 | 33)) else {
             let why = match bare.len() {
                 _ if is_token(bare) => "it is a token",
-                200.. => "it is far too long; if `init` was given PGP keys, decrypt it first",
-                _ => "one has 66 hexadecimal digits, or 44 characters of base64",
+                200.. => {
+                    "it is too long; if you passed PGP keys to `vault operator init`, decrypt it first"
+                }
+                _ => "expected 66 hexadecimal digits or 44 base64 characters",
             };
             return Err(KeysError::NoKey { place, why });
         };

@@ -11,7 +11,7 @@ use super::barrier::Plain;
 use super::secret::{Keeping, Secret, State, Version};
 use crate::Flaw;
 
-const UNKNOWN: Flaw = Flaw::Unknown("an entry of a key-value engine has another form");
+const UNKNOWN: Flaw = Flaw::Unknown("a KV secrets engine entry has an unsupported format");
 
 #[derive(Message)]
 struct Metadata {

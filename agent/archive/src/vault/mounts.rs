@@ -12,7 +12,7 @@ use super::secret::Keeping;
 use crate::{Flaw, Mark};
 
 const TABLE_BYTES_MAX: u64 = 256 << 20;
-const UNKNOWN: Flaw = Flaw::Unknown("its table of mounts has another form");
+const UNKNOWN: Flaw = Flaw::Unknown("the mount table has an unsupported format");
 
 /// An engine, or a method to log in.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -119,7 +119,7 @@ pub(super) fn read(
     for (key, value) in core.iter().filter(|(key, _)| !is_sealed_apart(core, key)) {
         let (_, name) = within(key);
         let is_in = |folder: &str| name.strip_prefix(folder).is_some_and(|n| n.starts_with('/'));
-        let open = || barrier.open(key, value).ok_or(Flaw::Damaged("an entry does not open"));
+        let open = || barrier.open(key, value).ok_or(Flaw::Damaged("an entry cannot be decrypted"));
         if let Some(table) = TABLES.into_iter().find(|table| name == *table || is_in(table)) {
             let found = match name == table {
                 true => json::<Table>(&open()?)?.entries.unwrap_or_default(),

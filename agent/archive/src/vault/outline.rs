@@ -129,7 +129,7 @@ impl Snapshot {
         let config = core.get(SEAL_CONFIG).ok_or(Flaw::Lacks(SEAL_CONFIG))?;
         let keyring = core.get(KEYRING).ok_or(Flaw::Lacks(KEYRING))?;
         let mut seal: Seal = serde_json::from_slice(config)
-            .map_err(|_| Flaw::Damaged("core/seal-config is not what Vault writes"))?;
+            .map_err(|_| Flaw::Damaged("core/seal-config is invalid"))?;
         if seal.kind.is_empty() {
             "shamir".clone_into(&mut seal.kind);
         }

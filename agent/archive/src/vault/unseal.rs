@@ -17,10 +17,10 @@ const CHOICES_MAX: usize = 10_000;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Its key is a key service's.
-    #[error("it is sealed by {0}: no unseal key opens it, and recovery keys open nothing")]
+    #[error("the snapshot is sealed by {0}, so unseal keys and recovery keys cannot decrypt it")]
     AutoUnseal(Seal),
     /// There are not enough keys.
-    #[error("it wants {seal} of generation {generation}, and {given}")]
+    #[error("the snapshot requires {seal} of generation {generation}, but {given}")]
     TooFew {
         /// What it wants.
         seal: Seal,
@@ -30,7 +30,7 @@ pub enum OpenError {
         given: String,
     },
     /// There are enough, and they are not its.
-    #[error("it wants {seal} of generation {generation}, and {what}")]
+    #[error("the snapshot requires {seal} of generation {generation}, but {what}")]
     Wrong {
         /// What it wants.
         seal: Seal,
@@ -60,14 +60,16 @@ impl OpenError {
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::AutoUnseal(_) => {
-                "only a Vault whose `seal` block reaches that key opens it: restore it into one"
+                "restore the snapshot into a Vault whose `seal` stanza has access to that key"
             }
             Self::TooFew { .. } => {
-                "give that many different unseal keys, of those that were in use when it was taken"
+                "provide enough distinct unseal keys from the set that was in use when the \
+                 snapshot was taken"
             }
             Self::Wrong { .. } => {
-                "give the unseal keys that were in use when it was taken: a rekey makes new ones, which \
-                 open no older snapshot, nor do the old ones open a newer one"
+                "provide the unseal keys that were in use when the snapshot was taken. After a \
+                 rekey, the new keys cannot decrypt older snapshots, and the old keys cannot \
+                 decrypt newer ones"
             }
             Self::Flaw(flaw) => flaw.remedy(),
         }
@@ -130,7 +132,9 @@ impl Outline {
                     format!("{} is the same as {}, which leaves {given}", one.place, other.place)
                 }
                 None if keys.has_recovery_keys => {
-                    format!("got {given} beside recovery keys, which open nothing")
+                    format!(
+                        "got {given}, not counting recovery keys, which cannot decrypt a snapshot"
+                    )
                 }
                 None => format!("got {given}"),
             };
@@ -151,12 +155,16 @@ impl Outline {
         let (first, last) = (&distinct[..threshold], &distinct[distinct.len() - threshold..]);
         let what = match combine(first) {
             _ if choices(distinct.len(), threshold).nth(CHOICES_MAX).is_some() => {
-                "there are too many keys to try: give those of one generation"
+                "there are too many key combinations to try: provide the keys of only one \
+                 generation"
             }
             Some(key) if distinct.len() > threshold && combine(last) == Some(key.clone()) => {
-                "these belong together, but to another generation or another Vault"
+                "the provided keys are a valid set for another generation or another Vault"
             }
-            _ => "these do not open it: one is wrong, or they are of another generation or Vault",
+            _ => {
+                "the provided keys do not decrypt it: one is wrong, or they belong to another \
+             generation or another Vault"
+            }
         };
         Err(OpenError::Wrong { seal, generation, what })
     }
@@ -169,7 +177,7 @@ impl Outline {
         let root_keys: Vec<&str> = serde_json::from_slice(&text).unwrap_or_default();
         let root_key = root_keys.first().and_then(|text| from_base64(text));
         let barrier = root_key.and_then(|root_key| Barrier::of(keyring, &root_key));
-        barrier.map(Some).ok_or(Flaw::Damaged("its root key does not open its keyring"))
+        barrier.map(Some).ok_or(Flaw::Damaged("the root key does not decrypt the keyring"))
     }
 }
 

@@ -37,25 +37,26 @@ fn archives_have_their_members_and_no_others() {
         for (place, (member, _)) in whole.iter().enumerate() {
             let mut others = whole.clone();
             others.remove(place);
-            assert_eq!(refusal(&pack(&others)), format!("it lacks {member}"));
+            assert_eq!(refusal(&pack(&others)), format!("the snapshot is missing {member}"));
             assert!(
-                refusal(&pack(&[&whole[..], &whole[place..=place]].concat())).contains("twice")
+                refusal(&pack(&[&whole[..], &whole[place..=place]].concat()))
+                    .contains("duplicated")
             );
         }
         let more = [&whole[..], &[("notes".to_owned(), Vec::new())]].concat();
-        assert!(refusal(&pack(&more)).contains("a member that no snapshot has"));
+        assert!(refusal(&pack(&more)).contains("an unexpected member"));
         for place in [0, 1] {
             let mut changed = whole.clone();
             changed[place].1[40] ^= 1;
             assert!(
                 refusal(&pack(&changed))
-                    .contains(&format!("{} is not what SHA256SUMS", whole[place].0))
+                    .contains(&format!("{} does not match SHA256SUMS", whole[place].0))
             );
         }
     }
     let mut unsealed = members(&fixture(VAULT));
     unsealed[3].1.clear();
-    assert_eq!(refusal(&pack(&unsealed)), "it lacks SHA256SUMS.sealed");
+    assert_eq!(refusal(&pack(&unsealed)), "the snapshot is missing SHA256SUMS.sealed");
 }
 
 #[test]
@@ -66,14 +67,14 @@ fn archives_end_where_they_end_and_their_state_with_a_record() {
         // Consul prints its error behind what it has sent.
         assert!(
             refusal(&[&archive[..], b"failed to stream"].concat())
-                .contains("follows the end of its gzip")
+                .contains("follows the gzip stream")
         );
-        assert!(refusal(&gzip(&[&tar[..], b"x"].concat())).contains("follows the end of its tar"));
+        assert!(refusal(&gzip(&[&tar[..], b"x"].concat())).contains("follows the tar archive"));
         let mut wrong_sum = archive.clone();
         wrong_sum[archive.len() - 6] ^= 1;
-        assert!(refusal(&wrong_sum).contains("its gzip is not what was written"));
+        assert!(refusal(&wrong_sum).contains("the gzip stream is corrupt"));
         let short = with_state(&archive, |state| _ = state.pop());
-        assert!(refusal(&short).contains("a record that is none"), "{}", refusal(&short));
+        assert!(refusal(&short).contains("an invalid record"), "{}", refusal(&short));
     }
 }
 
@@ -102,14 +103,15 @@ fn archives_that_were_packed_anew_are_read_and_never_sent() {
 fn files_that_are_no_snapshots_are_called_what_they_are() {
     for (bytes, words) in [
         (Vec::new(), "empty"),
-        (br#"{"errors":["permission denied"]}"#.to_vec(), "a server's refusal"),
-        (b"\n<a href=\"https://leader\">Temporary Redirect</a>".to_vec(), "a web page"),
-        (b"Permission denied\n".to_vec(), "text"),
-        (gzip(&[b'x'; 4000]), "gzip around something that is no tar"),
-        (pack(&[("etc/passwd".to_owned(), Vec::new())]), "an archive of other files"),
+        (br#"{"errors":["permission denied"]}"#.to_vec(), "an error response"),
+        (b"\n<a href=\"https://leader\">Temporary Redirect</a>".to_vec(), "an HTML page"),
+        (b"Permission denied\n".to_vec(), "plain text"),
+        (gzip(&[b'x'; 4000]), "gzip data that does not contain a tar archive"),
+        (pack(&[("etc/passwd".to_owned(), Vec::new())]), "an archive of unrelated files"),
     ] {
         assert!(
-            refusal(&bytes).contains(&format!("no snapshot of Vault or Consul: it is {words}")),
+            refusal(&bytes)
+                .contains(&format!("not a Vault or Consul snapshot: the content is {words}")),
             "{}",
             refusal(&bytes)
         );

@@ -94,24 +94,24 @@ fn keys_that_do_not_open_say_why_and_show_nothing() {
     let slip = format!("{}{}", if own[2].starts_with('0') { "1" } else { "0" }, &own[2][1..]);
     let lines = |keys: &[&str]| keys.join("\n");
     for (text, words) in [
-        (lines(&[&own[0], &own[1]]), "and got 2 keys"),
+        (lines(&[&own[0], &own[1]]), "but got 2 keys"),
         (
             lines(&[&own[0], &own[1], &own[0]]),
             "line 3 of keys is the same as line 1 of keys, which leaves 2 keys",
         ),
-        (lines(&[&own[0], &own[1], &slip]), "one is wrong, or they are of another generation"),
-        (newer.join("\n"), "these belong together, but to another generation"),
-        (lines(&[&own[0], &own[1][..60]]), "line 2 of keys is no unseal key: one has 66"),
+        (lines(&[&own[0], &own[1], &slip]), "one is wrong, or they belong to another generation"),
+        (newer.join("\n"), "a valid set for another generation"),
+        (lines(&[&own[0], &own[1][..60]]), "line 2 of keys is not a valid unseal key: expected 66"),
         ("wcBMA".repeat(80), "PGP"),
         (
             json!({"unseal_keys_hex": [], "recovery_keys_hex": own}).to_string(),
-            "recovery keys, which open nothing",
+            "not counting recovery keys",
         ),
         (
             json!({"kind": "Secret", "data": {"token": "eA=="}}).to_string(),
-            "keys holds no unseal keys",
+            "no unseal keys found in keys",
         ),
-        (String::new(), "keys holds no unseal keys"),
+        (String::new(), "no unseal keys found in keys"),
     ] {
         let said = fitting(text.as_bytes()).unwrap_err();
         assert!(said.contains(words), "{said}");

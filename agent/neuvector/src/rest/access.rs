@@ -10,14 +10,15 @@ use super::{
 /// The kind of registry whose address and login the controller gets from AWS.
 pub(super) const ECR: &str = "Amazon ECR Registry";
 
-const OTHER_TYPE: Refusal = "one of another type has its name now; delete that one first";
+const OTHER_TYPE: Refusal =
+    "an object of a different type has the same name; delete that object first";
 
 fn protocol(server: &Value) -> Option<&'static str> {
     ["ldap", "saml", "oidc"].into_iter().find(|protocol| server[protocol].is_object())
 }
 
 pub(super) fn server(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
-    let kind = protocol(object.wanted).ok_or("it is not a server for LDAP, SAML or OIDC")?;
+    let kind = protocol(object.wanted).ok_or("not an LDAP, SAML or OIDC server")?;
     if object.live.is_some_and(|live| protocol(live) != Some(kind)) {
         return Err(OTHER_TYPE);
     }
@@ -57,7 +58,8 @@ pub(super) fn server(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
             ],
         ),
         _ => {
-            way.differs.push("its endpoints are those that the issuer names now; it has to answer");
+            way.differs
+                .push("the endpoints are rediscovered from the issuer, which must be reachable");
             (
                 json!({"scopes": list(wanted, "scopes"), "use_proxy": flag(wanted, "use_proxy")}),
                 &["issuer", "client_id", "client_secret", "group_claim"],
@@ -109,7 +111,9 @@ pub(super) fn registry(object: &Object<'_>, name: &str) -> Result<Way, Refusal> 
         ["registry", "username", "password", "auth_token", "jfrog_mode", "gitlab_private_token"];
     let mut way = Way::default();
     if kind == ECR {
-        way.differs.push("its address and login are those that AWS gives now; it has to answer");
+        way.differs.push(
+            "the address and credentials are fetched again from AWS, which must be reachable",
+        );
     }
     way.put(object, "/v1/scan/registry", name, with_texts(config, wanted, &texts));
     Ok(way)

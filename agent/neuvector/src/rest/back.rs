@@ -145,6 +145,6 @@ fn compare(path: &str, a: &Value, b: &Value, differing: &mut Vec<String>) {
             compare(&below, &a[name], &b[name], differing);
         }
     } else if a != b {
-        differing.push(if path.is_empty() { "the whole value" } else { path }.to_owned());
+        differing.push(if path.is_empty() { "the entire value" } else { path }.to_owned());
     }
 }

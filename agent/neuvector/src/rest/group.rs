@@ -26,7 +26,7 @@ pub(super) fn way(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
         return Err(OTHER_MAKER);
     }
     if object.live.is_some_and(|live| origin(live) != origin(wanted)) {
-        return Err("a group of another origin has its name now");
+        return Err("a group with a different origin has the same name");
     }
     if origin(wanted) == LEARNED || flag(wanted, "reserved") || name.starts_with("nv.") {
         return given(object, name);
@@ -66,14 +66,14 @@ fn given(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
     match object.live {
         None => {
             let service = service.filter(|service| *service != NODES);
-            let service = service.ok_or("only NeuVector itself makes this group")?;
+            let service = service.ok_or("only NeuVector can create this group")?;
             let domain = text(wanted, "domain");
             config["name"] = service.strip_suffix(&format!(".{domain}")).unwrap_or(service).into();
             let config = with_texts(config, wanted, &["domain", "comment"]);
             way.send("POST", "/v1/service", json!({"config": config}));
         }
         Some(live) if list(live, "criteria") != list(wanted, "criteria") => {
-            return Err("only NeuVector itself says what is in this group");
+            return Err("only NeuVector can set the criteria of this group");
         }
         Some(live) if modes(live) != config => {
             config["services"] = json!([service.ok_or("the modes of this group cannot be set")?]);

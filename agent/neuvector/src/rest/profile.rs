@@ -10,8 +10,8 @@ use super::{
     with_texts,
 };
 
-const NOT_OURS: Refusal = "some of its entries belong to a custom resource or to the federation";
-const MODE: &str = "its mode stays that of its group";
+const NOT_OURS: Refusal = "some entries are managed by a custom resource or by the federation";
+const MODE: &str = "the mode follows the group's current mode";
 
 /// Whether the API may add or remove an entry of a process profile.
 pub(super) fn is_writable(entry: &Value) -> bool {
@@ -56,12 +56,12 @@ pub(super) fn processes(object: &Object<'_>, group: &str) -> Result<Way, Refusal
         .map(|other| process(other))
         .collect();
     if !change.iter().all(|entry| is_path_taken(text(entry, "path"))) {
-        return Err("the REST API does not take the path of one of its processes");
+        return Err("the REST API rejects the path of one of its processes");
     }
 
     let mut way = Way::default();
     if change.iter().any(|entry| origin(entry) != USER_MADE) {
-        way.differs.push("processes that were learned come back as made by a user");
+        way.differs.push("learned processes are restored as user-created");
     }
     if object.live.is_some() && text(wanted, "mode") != text(live, "mode") {
         way.differs.push(MODE);
@@ -126,12 +126,12 @@ pub(super) fn files(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
         if !is_preset(entry) {
             let index = format!("{}/{}", text(entry, "path"), text(entry, "regex"));
             let rule = object.file_rule.and_then(|rules| rules["filters"].get(&index));
-            let rule = rule.ok_or("the backup lacks the file rule of one of its filters")?;
+            let rule = rule.ok_or("the backup is missing the file rule for one of its filters")?;
             config["applications"] = list(rule, "apps").into();
         } else if gets_presets || has(live, entry) {
             continue;
         } else if way.differs.is_empty() {
-            way.differs.push("predefined filters that are gone come back as made by a user");
+            way.differs.push("deleted predefined filters are restored as user-created");
         }
         add.push(config);
     }
@@ -143,7 +143,7 @@ pub(super) fn files(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
     delete.dedup();
 
     if gets_presets {
-        way.differs.push("it has the predefined filters of a new group");
+        way.differs.push("the profile gets the predefined filters of a new group");
     }
     if object.live.is_some() && text(wanted, "Mode") != text(live, "Mode") {
         way.differs.push(MODE);
@@ -152,7 +152,7 @@ pub(super) fn files(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
         return Ok(way);
     }
     if group == NODES || group.starts_with("nv.ip.") {
-        return Err("the REST API sets file filters only for groups of containers");
+        return Err("the REST API can set file filters only for container groups");
     }
     let config = json!({"delete_filters": delete, "add_filters": add});
     way.send("PATCH", format!("/v1/file_monitor/{group}"), json!({"config": config}));

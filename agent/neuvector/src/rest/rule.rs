@@ -57,14 +57,14 @@ fn place(object: &Object<'_>) -> u64 {
 pub(super) fn network(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
     let wanted = object.wanted;
     if origin(wanted) != USER_MADE || object.live.is_some_and(|live| origin(live) != USER_MADE) {
-        return Err("the REST API does not write learned rules");
+        return Err("the REST API cannot write learned rules");
     }
     // Leaving one out could leave none, and a rule without applications is for all of them.
     let names: Option<Vec<_>> = list(wanted, "applications").iter().map(application).collect();
     let rule = json!({
         "id": id,
         "cfg_type": USER_CREATED,
-        "applications": names.ok_or("it is for an application whose name is not known here")?,
+        "applications": names.ok_or("the rule refers to an application that strongroom does not recognize")?,
         "disable": flag(wanted, "Disable"),
     });
     let rule = with_texts(rule, wanted, &["comment", "from", "to", "ports", "action"]);
@@ -100,7 +100,7 @@ pub(super) fn admission(object: &Object<'_>, list_name: &str, id: u32) -> Result
                 && list(live, "criteria") == list(wanted, "criteria")
         };
         if !object.live.is_some_and(is_same) {
-            return Err("it is built in, and the REST API can only switch it on and off");
+            return Err("the rule is built in, and the REST API can only enable or disable it");
         }
     } else {
         config = with_texts(config, wanted, &["category", "comment"]);
@@ -114,7 +114,7 @@ pub(super) fn admission(object: &Object<'_>, list_name: &str, id: u32) -> Result
     let mut way = Way { has_new_id: object.live.is_none(), ..Way::default() };
     if way.has_new_id {
         config["id"] = 0.into();
-        way.differs.push("it comes back under a new id, last");
+        way.differs.push("the rule is restored with a new ID at the end of the list");
     }
     let method = if way.has_new_id { "POST" } else { "PATCH" };
     way.send(method, "/v1/admission/rule", json!({"config": config}));
@@ -135,13 +135,13 @@ pub(super) fn response(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
     if !conditions.is_empty() {
         rule["conditions"] = conditions.into();
     } else if !object.live.is_some_and(|live| list(live, "conditions").is_empty()) {
-        return Err("the REST API does not take a response rule without conditions");
+        return Err("the REST API rejects response rules without conditions");
     }
     let path = "/v1/response/rule";
     let mut way = Way::default();
     if object.live.is_some() {
         // There is no move, and a rule that was deleted to be put elsewhere might be refused there.
-        way.differs.push("it keeps the place that it has now");
+        way.differs.push("the rule keeps its current position");
         way.send("PATCH", format!("{path}/{id}"), json!({"config": rule}));
     } else {
         way.send("PATCH", path, json!({"insert": {"after": place(object), "rules": [rule]}}));

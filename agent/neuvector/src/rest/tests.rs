@@ -28,12 +28,12 @@ fn config(way: &Way) -> &Value {
 fn what_the_api_may_not_write_is_refused() {
     let ours = json!({"cfg_type": 2});
     for key in ["system", "user/ida", "group/", "group/..", "group/a/b", "policy/default/rule/0"] {
-        assert!(refusal(key, &ours, None).contains("only an import"), "{key}");
+        assert!(refusal(key, &ours, None).contains("only be restored by an import"), "{key}");
     }
-    assert!(refusal("group/mill", &json!([]), None).contains("not an object"));
+    assert!(refusal("group/mill", &json!([]), None).contains("not a JSON object"));
     assert!(refusal("group/mill", &json!({"cfg_type": 4}), None).contains("federation"));
     assert!(refusal("group/mill", &ours, Some(&json!({"cfg_type": 3}))).contains("custom"));
-    assert!(refusal("group/nv.ip.a.b", &json!({"cfg_type": 1}), None).contains("itself"));
+    assert!(refusal("group/nv.ip.a.b", &json!({"cfg_type": 1}), None).contains("only NeuVector"));
     assert!(refusal("policy/default/rule/7", &json!({"cfg_type": 1}), None).contains("learned"));
     for key in ["group/mill", "registry/mill"] {
         assert!(refusal(key, &json!({"creater_domains": ["flour"]}), None).contains("namespaces"));
@@ -154,10 +154,10 @@ fn a_server_keeps_its_type_and_differences_name_no_values() {
     let way = planned("server/door", &wanted, None);
     assert_eq!(config(&way)["ldap"]["directory"], "MicrosoftAD");
     assert_eq!(config(&way)["ldap"]["enable"], true);
-    assert!(refusal("server/door", &wanted, Some(&json!({"saml": {}}))).contains("another type"));
+    assert!(refusal("server/door", &wanted, Some(&json!({"saml": {}}))).contains("different type"));
     let found = json!({"enable": true, "ldap": {"type": "MicrosoftAD", "bind_password": "oat"}});
     assert_eq!(is_back("server/door", &wanted, &found).unwrap_err(), ["ldap.bind_password"]);
-    assert_eq!(is_back("server/door", &wanted, &json!(3)).unwrap_err(), ["the whole value"]);
+    assert_eq!(is_back("server/door", &wanted, &json!(3)).unwrap_err(), ["the entire value"]);
 }
 
 #[test]

@@ -59,7 +59,10 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     } = table.keys()?;
     let addresses = Addresses::checked(address, table);
     if addresses.is_empty() {
-        table.problem("address", "name a server or an agent of Consul, as \"https://HOST:8501\"");
+        table.problem(
+            "address",
+            "set the address of a Consul server or agent, such as \"https://HOST:8501\"",
+        );
     }
     Ok(Arc::new(ConsulConfig {
         addresses,

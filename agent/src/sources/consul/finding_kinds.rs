@@ -1,8 +1,9 @@
 //! What is told of a Consul alone. The subject is its source's name in `agent.toml`.
 
 proto_types::finding_kinds! {
-    /// The agent cannot read Consul's gossip keys, which no snapshot has. Servers that are made anew need them to be
-    /// heard by the agents that are left, so the point is not proved complete.
+    /// The agent cannot read Consul's gossip encryption keys, which snapshots do not contain.
+    /// Rebuilt servers need these keys to communicate with the remaining Consul agents, so the
+    /// backup is incomplete.
     GOSSIP_KEY = "source-consul-gossip-key", Warning, ByItself,
-        "add keyring = \"read\" to the policy of its token; the agent's log says what Consul answered";
+        "add keyring = \"read\" to the token's ACL policy. The agent log shows Consul's response";
 }

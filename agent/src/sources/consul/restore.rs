@@ -70,10 +70,11 @@ impl Consul {
 }
 
 fn forbidden(what: &str) -> RestoreError {
-    let remedy = "give one by CONSUL_HTTP_TOKEN or --consul-token-file; a new cluster gets its first by `consul acl bootstrap`";
+    let remedy = "set CONSUL_HTTP_TOKEN or pass --consul-token-file. On a new cluster, create the first \
+     token with `consul acl bootstrap`";
     refusal(
         Code::PermissionDenied,
-        format!("no token at hand may {what} there: nothing was changed"),
+        format!("no available Consul token has permission to {what}; nothing was changed"),
         remedy,
     )
 }

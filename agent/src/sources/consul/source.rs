@@ -15,8 +15,8 @@ use crate::sources::{Details, Opening, Trouble};
 
 pub(super) const NO_GOSSIP_KEY: Trouble = Trouble::of_source(&Details::of_source(
     &GOSSIP_KEY,
-    "the snapshot is whole, and the gossip keys cannot be read",
-    Some("gossip keys out of reach"),
+    "the snapshot is intact, but the agent cannot read the gossip encryption keys",
+    Some("cannot read the gossip encryption keys"),
 ));
 
 pub(super) async fn take(

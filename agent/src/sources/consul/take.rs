@@ -12,14 +12,14 @@ use crate::archives::{Endpoint, Miss, Server, ServerError, Token, blocking};
 async fn leader(server: &Server) -> Result<String, Miss> {
     let leader: String = server.look("status/leader").await?.json()?;
     match leader.is_empty() {
-        true => Err(Miss::NotReady(format!("{} knows no leader", server.address()))),
+        true => Err(Miss::NotReady(format!("{} has no leader", server.address()))),
         false => Ok(leader),
     }
 }
 
 /// The first that knows a leader: each passes on what it is asked.
 pub(crate) async fn reach(endpoints: &[Endpoint]) -> Result<Server, Miss> {
-    let mut miss = Miss::Server(ServerError::Config("no address is known".to_owned()));
+    let mut miss = Miss::Server(ServerError::Config("no address is configured".to_owned()));
     for endpoint in endpoints {
         let ask = async {
             let server = Server::new(endpoint, Product::Consul).await?;
@@ -43,7 +43,7 @@ pub(crate) async fn consistent(
     let download = server.request(Method::GET, "snapshot", token).download(directory, stall).await;
     let (headers, bytes) = download.map_err(Miss::of_download)?;
     if leader(server).await.ok() != Some(before) {
-        return Err(Miss::Spoilt("another server leads now".to_owned()));
+        return Err(Miss::Spoilt("the leader changed during the snapshot".to_owned()));
     }
     let snapshot = blocking(|| Snapshot::check(bytes)).await?;
     snapshot.require_exact(Product::Consul)?;
@@ -59,9 +59,9 @@ fn unconfirmed(headers: &HeaderMap, index: u64) -> Option<&'static str> {
     if !is("x-consul-knownleader", "true") {
         Some("X-Consul-KnownLeader is not true")
     } else if !is("x-consul-lastcontact", "0") {
-        Some("X-Consul-LastContact is not 0: it is a follower's")
+        Some("X-Consul-LastContact is not 0, so a follower served the snapshot")
     } else if !is("x-consul-index", &index.to_string()) {
-        Some("X-Consul-Index is not that of the archive")
+        Some("X-Consul-Index does not match the snapshot's index")
     } else {
         None
     }

@@ -132,14 +132,16 @@ impl Controller {
         if answer.status == StatusCode::CONFLICT
             || answer.status.is_success() && self.imports(by).await
         {
-            return Err(Miss::NotReady("it is importing".to_owned()));
+            return Err(Miss::NotReady("a NeuVector import is in progress".to_owned()));
         }
         let answer = answer.ok()?;
         let export = blocking(move || Export::read(&answer.body)).await;
         let export = export.map_err(|flaw| Miss::Spoilt(flaw.to_string()))?;
         match export.header.has_all() || is_policy_only && export.header.has("policy") {
             true => Ok(export),
-            false => Err(Miss::Spoilt("it has other sections than were asked for".to_owned())),
+            false => {
+                Err(Miss::Spoilt("the export does not have the requested sections".to_owned()))
+            }
         }
     }
 

@@ -129,7 +129,7 @@ impl Cluster {
     /// Why there is no controller.
     pub(super) fn none_runs(&self) -> String {
         let namespace = &self.route.namespace;
-        format!("no pod with the label {NEUVECTOR_LABELS} is ready in the namespace {namespace}")
+        format!("no pod with the label {NEUVECTOR_LABELS} is ready in namespace {namespace}")
     }
 
     async fn secret(&self, name: &str) -> Result<Option<Secret>, ApiFailure> {
@@ -151,8 +151,9 @@ impl Cluster {
         let found = self.text(name, &["ssl-cert.pem", "tls.crt", "tls.pem"]).await?;
         let missing = || {
             ServerError::Config(format!(
-                "the Secret {}/{name} has no certificate by which to know the controllers: name the one that \
-                 they use as certificate_secret, or their CA",
+                "Secret {}/{name} has no certificate to verify the controllers with: set \
+                 `certificate_secret` to the Secret that they use, or `ca` to their CA \
+                 certificate",
                 self.route.namespace
             ))
         };

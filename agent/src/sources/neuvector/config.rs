@@ -95,30 +95,26 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     let is_clear = |address: &String| address.trim().to_lowercase().starts_with("http:");
     let problems = [
         // The same rule.
-        (check_cluster_name(&namespace).is_err(), "namespace", "that is no name of a namespace"),
-        (addresses.iter().any(is_clear), "address", "NeuVector speaks https only"),
+        (check_cluster_name(&namespace).is_err(), "namespace", "not a valid namespace name"),
+        (addresses.iter().any(is_clear), "address", "NeuVector supports only https"),
         (
             keys.api_key_file.is_none(),
             "api_key_file",
-            "name a file with an API key of the role reader",
+            "set this to a file that contains an API key with the reader role",
         ),
-        (
-            keys.context.is_some() && keys.kubeconfig.is_none(),
-            "context",
-            "it needs a kubeconfig: add one",
-        ),
-        (keys.server_name.is_some() && keys.ca.is_none(), "server_name", "it goes with `ca`"),
+        (keys.context.is_some() && keys.kubeconfig.is_none(), "context", "requires `kubeconfig`"),
+        (keys.server_name.is_some() && keys.ca.is_none(), "server_name", "requires `ca`"),
         (
             keys.certificate_secret.is_some() && keys.ca.is_some(),
             "ca",
-            "give it or certificate_secret, not both",
+            "set either `ca` or `certificate_secret`, not both",
         ),
         (
             is_policy_only && restores,
             "auto_restore",
-            "the policy alone has no user and no API key: use sections = \"all\"",
+            "requires sections = \"all\", because a policy-only export has no users or API keys",
         ),
-        (keys.slow_seconds == Some(0), "slow_seconds", "0: use 1 or more"),
+        (keys.slow_seconds == Some(0), "slow_seconds", "must be at least 1"),
     ];
     for (_, key, words) in problems.into_iter().filter(|(is, ..)| *is) {
         table.problem(key, words);

@@ -38,7 +38,7 @@ pub enum FileError {
         flaw: Flaw,
     },
     /// It has more or less than a credential.
-    #[error("{} should hold {what}, and nothing else", shown::path(path))]
+    #[error("{} must contain only {what}", shown::path(path))]
     NoCredential {
         /// Which.
         path: PathBuf,
@@ -115,8 +115,9 @@ impl Saved {
         let other = |words: &str| flawed(path)(Flaw::Other(words.to_owned()));
         if path.join(HEADER).is_file() {
             let backup = Backup::of_files(&read_all(EXPORT_LIMIT, path, |_| true)?);
-            let Backup { export, secret, .. } =
-                backup.ok_or_else(|| other("its files are not those of one"))?;
+            let Backup { export, secret, .. } = backup.ok_or_else(|| {
+                other("the directory does not contain a valid restored NeuVector backup")
+            })?;
             // As a file, so that it is held to the same.
             return Ok(Self {
                 export: Export::read(&export.gzip()).map_err(flawed(path))?,
@@ -146,7 +147,7 @@ pub fn read_secret(path: &Path) -> Result<StoreSecret, FileError> {
     let secret = StoreSecret::of(files.iter().map(|(name, bytes)| (name.as_str(), &bytes[..])));
     match secret.is_empty() {
         true => {
-            Err(flawed(path)(Flaw::NoSecret("no file in it has a number as its name".to_owned())))
+            Err(flawed(path)(Flaw::NoSecret("the directory has no numbered key files".to_owned())))
         }
         false => Ok(secret),
     }
@@ -166,7 +167,10 @@ pub fn read_api_key(path: &Path) -> Result<ApiKey, FileError> {
         [Some(name), Some(secret)] => ApiKey::parse(&format!("{name}:{secret}")),
         _ => crate::archives::token_of(&text).and_then(|word| ApiKey::parse(&word)),
     };
-    key.ok_or(FileError::NoCredential { path: path.to_owned(), what: "an API key as NAME:SECRET" })
+    key.ok_or(FileError::NoCredential {
+        path: path.to_owned(),
+        what: "an API key in the form NAME:SECRET",
+    })
 }
 
 /// Reads a password, which is the file's only line.

@@ -84,7 +84,7 @@ async fn follow(
             return Ok(match shut {
                 0 => Ending::Done,
                 _ => Ending::Failed(format!(
-                    "its store Secret did not open the fields of {shut} keys"
+                    "the store Secret could not decrypt the fields of {shut} keys"
                 )),
             });
         }
@@ -93,8 +93,10 @@ async fn follow(
         }
         // `no_response` is neither end: a second import would be taken, and run beside this one.
         if moved.elapsed() > STALLED_MAX {
-            let why =
-                format!("its import stands at {percentage} % since {} s", STALLED_MAX.as_secs());
+            let why = format!(
+                "the import has been stuck at {percentage}% for {} s",
+                STALLED_MAX.as_secs()
+            );
             return Err(ServerError::Silent { address: controller.address().to_owned(), why });
         }
     }

@@ -75,15 +75,16 @@ pub(super) fn secret(
 pub(super) fn admin_key(standing: Option<Standing>, now: u64) -> Option<(Trouble, &'static str)> {
     Some(match standing {
         Some(Standing::Admin(end)) if end.saturating_sub(now) > KEY_LASTS_SECONDS => return None,
-        Some(Standing::Admin(_)) => (trouble::ADMIN_KEY_ENDS, "it ends within 30 days"),
-        Some(Standing::Ended) => (trouble::NO_ADMIN_KEY, "that of admin_key_file has ended"),
+        Some(Standing::Admin(_)) => (trouble::ADMIN_KEY_ENDS, "the key expires within 30 days"),
+        Some(Standing::Ended) => (trouble::NO_ADMIN_KEY, "the key in admin_key_file has expired"),
         Some(Standing::Lesser) => (
             trouble::NO_ADMIN_KEY,
-            "that of admin_key_file is not of the role admin, or on a primary fedAdmin",
+            "the key in admin_key_file does not have the admin role (fedAdmin on a primary \
+             cluster)",
         ),
         Some(Standing::Unknown) => {
-            (trouble::NO_ADMIN_KEY, "NeuVector does not have that of admin_key_file")
+            (trouble::NO_ADMIN_KEY, "NeuVector does not recognize the key in admin_key_file")
         }
-        None => (trouble::NO_ADMIN_KEY, "agent.toml names no admin_key_file"),
+        None => (trouble::NO_ADMIN_KEY, "admin_key_file is not set in agent.toml"),
     })
 }

@@ -106,15 +106,21 @@ impl Target for NeuVector {
             let useless = [
                 (
                     is_whole && self.keeps_sessions,
-                    "--keep-sessions is for a part: a whole import logs everybody out",
+                    "--keep-sessions applies only to a partial restore: a full import logs out \
+                     all users",
                 ),
                 (
                     !is_whole && self.leaves_newer,
-                    "--without-newer-resources is for the whole: a part touches no custom resource",
+                    "--without-newer-resources applies only to a full restore: a partial \
+                     restore does not change custom resources",
                 ),
             ];
             if let Some((_, words)) = useless.into_iter().find(|(is, _)| *is) {
-                return Err(refusal(Code::InvalidArgument, words, "--include chooses a part"));
+                return Err(refusal(
+                    Code::InvalidArgument,
+                    words,
+                    "pass --include for a partial restore, or omit it for a full restore",
+                ));
             }
             let past = Past::read(point, request).await?;
             if !is_whole {

@@ -92,7 +92,7 @@ async fn attempt(
     };
     match is_steady || is_last {
         true => Ok((export, doubt, after)),
-        false => Err(Miss::Spoilt("the store Secret became another meanwhile".to_owned())),
+        false => Err(Miss::Spoilt("the store Secret changed during the export".to_owned())),
     }
 }
 

@@ -43,9 +43,9 @@ impl Doubt {
     pub(super) fn words(&self) -> Option<String> {
         let missing = [&self.lacking[..], &self.lost].concat().join(", ");
         match (missing.is_empty(), self.took) {
-            (false, _) => Some(format!("it lacks keys of {missing}")),
+            (false, _) => Some(format!("keys are missing from {missing}")),
             (true, Some(took)) => {
-                Some(format!("it took {} s, as when a lock is missed", took.as_secs()))
+                Some(format!("the export took {} s, which suggests a lock timeout", took.as_secs()))
             }
             (true, None) => None,
         }
@@ -75,7 +75,7 @@ impl Taking<'_> {
                 return Ok((export, doubt));
             };
             again += 1;
-            tracing::warn!(why, "an export of NeuVector is taken again");
+            tracing::warn!(why, "retrying the NeuVector export");
             tokio::time::sleep(PAUSE * again).await;
         }
     }

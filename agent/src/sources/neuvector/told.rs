@@ -42,13 +42,15 @@ fn of_key(Differing { item, contents, is_key }: &Differing, opener: &mut Opener)
         let field = if field.is_empty() { "value" } else { &field };
         let values = [&old, &new].map(|value| Some(value).filter(|value| !value.is_null()));
         match is_open {
-            _ if is_unopened => lines.push(format!("? {field}: sealed anew, and not opened")),
+            _ if is_unopened => {
+                lines.push(format!("? {field}: re-encrypted; cannot decrypt it to compare"))
+            }
             true => shown(field, values, &mut lines),
             false => hidden(field, values, &mut lines),
         }
     }
     match lines.is_empty() {
-        true => Told::noted(Likeness::Restless, "only counters, times of logins or seals differ"),
+        true => Told::noted(Likeness::Restless, "only counters, login times or ciphertexts differ"),
         false => Told::of(lines),
     }
 }

@@ -5,92 +5,93 @@ use crate::sources::{Details, Trouble};
 
 pub(super) const SECRET_REPLACED: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SECRET_REPLACED,
-    "the store Secret has another key under the same number than the last point had",
+    "a key in the store Secret has been replaced since the previous backup",
     None,
 ));
 pub(super) const SECRET_DELETED: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SECRET_DELETED,
-    "the store Secret is gone: the point has that of the one before",
-    Some("the store Secret is gone"),
+    "the store Secret was deleted; the backup contains the copy from the previous backup",
+    Some("the store Secret was deleted"),
 ));
 pub(super) const SECRET_WRONG: Trouble = Trouble::failure(&Details::of_source(
     &finding::SECRET_WRONG,
-    "a key of the store Secret opens none of its fields, or is missing",
-    Some("the store Secret does not open the fields"),
+    "a store Secret key is missing, or decrypts none of its fields",
+    Some("the store Secret does not decrypt the fields"),
 ));
 pub(super) const SECRET_MISSING: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SECRET_MISSING,
-    "there is no store Secret, and no point has one",
-    Some("there is no store Secret"),
+    "the store Secret does not exist, and no backup contains it",
+    Some("the store Secret does not exist"),
 ));
 pub(super) const SECRET_UNREAD: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SECRET_UNREAD,
-    "the agent may not read the store Secret",
-    Some("the store Secret may not be read"),
+    "the agent lacks permission to read the store Secret",
+    Some("no permission to read the store Secret"),
 ));
 pub(super) const SECRET_SHORT: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SECRET_SHORT,
-    "the current key of the store Secret is too short: no controller starts with it",
-    Some("the store Secret is too short"),
+    "the current store Secret key is too short, so controllers cannot start",
+    Some("the store Secret key is too short"),
 ));
 pub(super) const DAMAGED: Trouble = Trouble::failure(&Details::of_source(
     &finding::DAMAGED,
-    "sealed fields are of no use, whatever the key",
-    Some("sealed fields are damaged"),
+    "encrypted fields are damaged, and no key can recover them",
+    Some("encrypted fields are damaged"),
 ));
 pub(super) const OLD: Trouble = Trouble::of_source(&Details::of_source(
     &finding::OLD,
-    "it is older than 5.4.7, and seals under a fixed key (GHSA-h773-7gf7-9m2x)",
+    "NeuVector is older than 5.4.7 and encrypts with a hard-coded key (GHSA-h773-7gf7-9m2x)",
     None,
 ));
 pub(super) const OTHER_BUILD: Trouble = Trouble::of_source(&Details::of_source(
     &finding::OTHER_BUILD,
-    "fields are under the fixed key of the vendor's build, and were not opened",
-    Some("fields under the vendor's fixed key: not opened"),
+    "fields are encrypted with the hard-coded key of the vendor's build and could not be checked",
+    Some("fields encrypted with the vendor's hard-coded key were not checked"),
 ));
 pub(super) const SHORT: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SHORT,
-    "each export lacked endpoints that always have a key",
-    Some("the export lacks endpoints that always have a key"),
+    "every export attempt was missing required endpoints",
+    Some("the export is missing required endpoints"),
 ));
 pub(super) const LOST: Trouble = Trouble::of_source(&Details::of_source(
     &finding::LOST,
-    "each export lacked keys that the REST lists still show",
-    Some("the export lacks keys that the REST lists show"),
+    "every export attempt was missing keys that the REST API still lists",
+    Some("the export is missing keys that the REST API lists"),
 ));
 pub(super) const SLOW: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SLOW,
-    "each export took as long as one that misses a lock",
-    Some("the export took as long as one that misses a lock"),
+    "every export attempt was slow enough to suggest a lock timeout",
+    Some("the export was slow enough to suggest a lock timeout"),
 ));
 pub(super) const NO_ADMIN_KEY: Trouble = Trouble::of_source(&Details::of_source(
     &finding::NO_ADMIN_KEY,
-    "the agent knows no API key that is in the export and may import",
+    "the agent has no API key that is in the export and has permission to import",
     None,
 ));
 pub(super) const ADMIN_KEY_ENDS: Trouble = Trouble::of_source(&Details::of_source(
     &finding::ADMIN_KEY_ENDS,
-    "the admin's API key ends within 30 days",
+    "the admin API key expires within 30 days",
     None,
 ));
 pub(super) const RESOURCES_NOT_KEPT: Trouble = Trouble::of_source(&Details::of_source(
     &finding::RESOURCES_NOT_KEPT,
-    "no source takes its custom resources and their definitions",
+    "no source backs up NeuVector's custom resources and CRDs",
     None,
 ));
 pub(super) const SECRET_ALERT: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SECRET_ALERT,
-    "NeuVector made the store Secret itself, and asks for a backup of it: the points have it",
+    "NeuVector generated its store Secret and shows an alert to back it up; the backups already \
+     contain it",
     None,
 ));
 pub(super) const SECRET_ROTATED: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SECRET_ROTATED,
-    "the store Secret has a new key: the point has all",
+    "the store Secret has a new key; the backup contains all keys",
     None,
 ));
 pub(super) const NO_RESOURCES: Trouble = Trouble::of_source(&Details::of_source(
     &finding::NO_RESOURCES,
-    "none of its policy comes from custom resources",
+    "no NeuVector policy is managed by custom resources",
     None,
 ));
 

@@ -73,7 +73,7 @@ impl OwnState for State {
     fn look(&self) -> BoxFuture<'_, Objects> {
         Box::pin(async {
             self.ask().await.unwrap_or_else(|miss| {
-                tracing::debug!(source = self.source, why = %miss, "nobody knows whether it is empty");
+                tracing::debug!(source = self.source, why = %miss, "cannot determine whether NeuVector is empty");
                 Objects::Unknown
             })
         })

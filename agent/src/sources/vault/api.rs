@@ -97,7 +97,7 @@ impl Node {
         let address = self.server.address();
         match self.standing {
             Standing { initialized: false, .. } => {
-                Err(Miss::NotReady(format!("{address} is not initialised")))
+                Err(Miss::NotReady(format!("{address} is not initialized")))
             }
             Standing { sealed: true, .. } => Err(Miss::NotReady(format!("{address} is sealed"))),
             _ => Ok(self),
@@ -158,7 +158,8 @@ impl Nodes {
                 Err(other) => miss = Some(other),
             }
         }
-        Err(miss.unwrap_or_else(|| ServerError::Config("no address is known".to_owned()).into()))
+        Err(miss
+            .unwrap_or_else(|| ServerError::Config("no address is configured".to_owned()).into()))
     }
 
     /// The leader, by its own word. A standby passes no snapshot on.
@@ -169,7 +170,7 @@ impl Nodes {
                 return Ok(Active { server, said });
             }
             if said.leader_address.is_empty() {
-                return Err(Miss::NotReady(format!("{} knows no leader", endpoint.address)));
+                return Err(Miss::NotReady(format!("{} has no leader", endpoint.address)));
             }
             let named = self.addresses_of(&said, endpoint).into_iter().map(|at| endpoint.at(&at));
             for other in named.chain(std::iter::repeat_n(endpoint.clone(), DRAWS_MAX)) {
@@ -181,7 +182,7 @@ impl Nodes {
             }
             let (standby, leader) = (&endpoint.address, crate::shown::plain(&said.leader_address));
             Err(Miss::NotReady(format!(
-                "{standby} is a standby, and its leader does not answer at {leader}"
+                "{standby} is a standby node, and the active node is unreachable at {leader}"
             )))
         })
         .await
@@ -191,7 +192,8 @@ impl Nodes {
         let Node { server, standing } = self.reach(endpoint).await?.open()?;
         if !["raft", ""].contains(&&*standing.storage_type) {
             let storage = crate::shown::plain(&standing.storage_type);
-            let words = format!("its storage is {storage}, and only Raft has snapshots");
+            let words =
+                format!("Vault's storage backend is {storage}, but only Raft supports snapshots");
             return Err(Miss::Never(super::troubles::BACKEND, words));
         }
         let said = server.look("sys/leader").await?.json()?;

@@ -30,7 +30,8 @@ impl FromStr for BindingName {
                 Ok(Self { namespace: namespace.to_owned(), name: name.to_owned() })
             }
             _ => Err(format!(
-                "{text:?}: write NAMESPACE/NAME; `strongroom source discover` lists them"
+                "invalid AppBinding {text:?}: use NAMESPACE/NAME. Run `strongroom source \
+                 discover` to list AppBindings"
             )),
         }
     }
@@ -134,11 +135,12 @@ impl Binding {
         if self.is_relay {
             return Some((
                 troubles::RELAY,
-                "it is a RemoteRelay to the Vault of another cluster".to_owned(),
+                "the AppBinding is a RemoteRelay to a Vault in another cluster".to_owned(),
             ));
         }
         let backend = crate::shown::plain(&self.backend);
-        let words = format!("its backend is {backend}, of which there are no snapshots");
+        let words =
+            format!("Vault's storage backend is {backend}, which does not support snapshots");
         (!["raft", "consul", ""].contains(&&*self.backend)).then_some((troubles::BACKEND, words))
     }
 }
@@ -215,7 +217,7 @@ impl VaultServer {
     /// Its phase, if that is another than `Ready`.
     pub(super) fn unready(&self) -> Option<String> {
         let phase = self.phase.as_ref().filter(|phase| *phase != "Ready")?;
-        Some(format!("the VaultServer {} is {}, not Ready", self.name, crate::shown::plain(phase)))
+        Some(format!("VaultServer {} is {}, not Ready", self.name, crate::shown::plain(phase)))
     }
 }
 

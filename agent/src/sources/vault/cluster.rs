@@ -20,8 +20,9 @@ pub(super) async fn binding(api: &Api, name: &BindingName) -> Result<Binding, Ap
     let version = format!("{}/v1alpha1", BINDINGS[0]);
     let found: Option<Value> =
         api.object(&version, BINDINGS[1], [&name.namespace, &name.name]).await?;
-    let missing =
-        || format!("there is no AppBinding {name}: `strongroom source discover` lists them");
+    let missing = || {
+        format!("AppBinding {name} not found: run `strongroom source discover` to list AppBindings")
+    };
     Ok(Binding::of(name, &found.ok_or_else(|| ApiFailure::Invalid(missing()))?))
 }
 
@@ -65,7 +66,7 @@ impl Cluster {
 
     async fn texts(&self, name: &str) -> Result<BTreeMap<String, Zeroizing<String>>, ApiFailure> {
         let missing =
-            || ApiFailure::Invalid(format!("there is no Secret {}/{name}", self.name.namespace));
+            || ApiFailure::Invalid(format!("Secret {}/{name} not found", self.name.namespace));
         let data = self.secret(name).await?.ok_or_else(missing)?.into_iter();
         let text =
             |bytes: ByteString| Zeroizing::new(String::from_utf8(bytes.0).unwrap_or_default());
@@ -76,15 +77,16 @@ impl Cluster {
         let token = self.texts(secret).await?.get(key).and_then(|text| token_of(text));
         let namespace = &self.name.namespace;
         token.ok_or_else(|| {
-            ApiFailure::Invalid(format!("the Secret {namespace}/{secret} has no `{key}`"))
+            ApiFailure::Invalid(format!("Secret {namespace}/{secret} has no `{key}` key"))
         })
     }
 
     /// The one that takes snapshots.
     pub(super) async fn token(&self) -> Result<Token, ApiFailure> {
         let Some((secret, key)) = &self.binding.token else {
-            let words = "names no token: add parameters.backupTokenSecretRef or spec.secret to it";
-            return Err(ApiFailure::Invalid(format!("the AppBinding {} {words}", self.name)));
+            let words =
+                "does not reference a token: set parameters.backupTokenSecretRef or spec.secret";
+            return Err(ApiFailure::Invalid(format!("AppBinding {} {words}", self.name)));
         };
         self.token_in(secret, key).await
     }
@@ -133,7 +135,7 @@ impl Cluster {
         for (name, value) in data.iter().flatten().filter(|(name, _)| is_own(name)) {
             // The others may be enough.
             if let Err(error) = keys.add_named(&place, name, &value.0) {
-                tracing::warn!(%error, "an unseal key is passed over");
+                tracing::warn!(%error, "skipping an invalid unseal key");
             }
             let before =
                 name.strip_suffix("unseal-key-0").map(|before| before.trim_end_matches('-'));
@@ -151,10 +153,12 @@ impl Cluster {
         let found = self.read_keys().await.map_err(|failure| failure.to_string())?;
         found.ok_or_else(|| match (&self.binding.unsealer, self.keys_place()) {
             (_, Some(place)) => {
-                format!("{place} is not there, or has no unseal keys under the keyPrefix")
+                format!("{place} does not exist, or has no unseal keys under the keyPrefix")
             }
-            (Unsealer::Elsewhere(mode), _) => format!("the unsealer keeps them by {mode}"),
-            _ => format!("the AppBinding {} names no unsealer", self.name),
+            (Unsealer::Elsewhere(mode), _) => format!(
+                "the unsealer stores the unseal keys in {mode}, which the agent cannot read"
+            ),
+            _ => format!("AppBinding {} does not specify an unsealer", self.name),
         })
     }
 

@@ -64,16 +64,22 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     let addresses = Addresses::checked(keys.address, table);
     if keys.app_binding.is_none() {
         if addresses.is_empty() {
-            table.problem("address", "a Vault needs one, or app_binding = \"NAMESPACE/NAME\"");
+            table.problem(
+                "address",
+                "set the Vault address, or set app_binding = \"NAMESPACE/NAME\"",
+            );
         } else if keys.token_file.is_none() {
-            table.problem("token_file", "name a file with a token that may take snapshots");
+            table.problem(
+                "token_file",
+                "set this to a file that contains a token with permission to take snapshots",
+            );
         }
         if keys.kubeconfig.is_some() {
-            table.problem("kubeconfig", "it leads to an app_binding, and there is none");
+            table.problem("kubeconfig", "requires `app_binding`");
         }
     }
     if keys.context.is_some() && keys.kubeconfig.is_none() {
-        table.problem("context", "it needs a kubeconfig: add one");
+        table.problem("context", "requires `kubeconfig`");
     }
     let app_binding = keys.app_binding.map(|text| text.parse()).transpose();
     let app_binding = app_binding.unwrap_or_else(|problem: String| {

@@ -1,43 +1,54 @@
 //! What is told of a Vault alone. The subject is its source's name in `agent.toml`.
 
 proto_types::finding_kinds! {
-    /// The unseal keys that the agent finds do not open Vault's snapshot. The snapshot is kept, and its point has
-    /// failed. At its next restart Vault itself may stay sealed.
+    /// The unseal keys available to the agent do not decrypt the Vault snapshot. The snapshot is
+    /// stored, but the backup is marked as failed. Vault itself may stay sealed after its next
+    /// restart.
     KEYS_WRONG = "source-vault-keys-wrong", Critical, ByItself,
-        "after a rekey, put the new unseal keys where the unsealer keeps them, or into `keys_file`; `strongroom vault \
-         verify` tries keys on a snapshot, and the agent's log says which generation is wanted";
-    /// The right unseal keys do not open all of Vault's snapshot: its storage is damaged. The snapshot is kept, and its
-    /// point has failed.
+        "after a rekey, save the new unseal keys in the unsealer's key store or in `keys_file`. \
+         To test keys against a snapshot, run `strongroom vault verify`. The agent log shows \
+         the required key generation";
+    /// The unseal keys are correct, but part of the Vault snapshot cannot be decrypted, so Vault's
+    /// storage is damaged. The snapshot is stored, but the backup is marked as failed.
     DAMAGED = "source-vault-damaged", Critical, ByItself,
-        "hold the newest proved point (`strongroom backup hold`), and see Vault's log and its disks";
-    /// Vault keeps its data neither in Raft nor in Consul, as with `backend: postgresql`, and has no snapshots. It is
-    /// not backed up.
+        "protect the newest complete backup with `strongroom backup hold`, then check Vault's \
+         log and disks";
+    /// Vault is not backed up, because its storage backend does not support snapshots. Only Raft
+    /// and Consul do; `backend: postgresql`, for example, does not.
     BACKEND = "source-vault-backend", Critical, ByItself,
-        "dump its database by a source of the kind `command`, and name its unseal Secret in `keys` of the Kubernetes \
-         source; or move it to Raft with `vault operator migrate`";
-    /// The AppBinding is a `RemoteRelay`: it leads to the Vault of another cluster, which is not backed up from here.
+        "dump Vault's database with a `command` source, and list its unseal Secret in `keys` of \
+         the Kubernetes source. Alternatively, migrate to Raft with `vault operator migrate`";
+    /// The AppBinding is a `RemoteRelay` to a Vault in another cluster, so this agent does not back
+    /// it up.
     RELAY = "source-vault-relay", Warning, ByItself,
-        "remove the source from this agent.toml, and add it to the agent of the cluster that runs that Vault";
-    /// Vault is sealed by a key service (auto-unseal), or has namespaces with seals of their own. Its snapshot is whole;
-    /// nobody here can prove that it opens, and without that key it never does.
+        "remove the source from this agent.toml, and add it to the agent in the cluster that \
+         runs the Vault";
+    /// Vault uses auto-unseal, or has namespaces with their own seals. The snapshot is intact, but
+    /// the agent cannot check that it can be decrypted. Without the seal key, the snapshot cannot
+    /// be restored.
     SEAL_UNREADABLE = "source-vault-seal-unreadable", Warning, ByItself,
-        "see that the key service keeps its key through whatever this cluster does not survive (`strongroom backup show` \
-         names it), and restore into a spare Vault now and then";
-    /// The agent cannot read Vault's unseal keys. None are named, the unsealer keeps them in a cloud's key store, or
-    /// their Secret is missing or forbidden. The snapshot is whole, and not proved to open.
+        "make sure that the KMS key would survive the loss of this cluster (`strongroom backup \
+         show` identifies the key), and regularly test a restore into a spare Vault";
+    /// The agent cannot read Vault's unseal keys. No keys are configured, the unsealer stores them
+    /// in a cloud key store, or their Secret is missing or not readable. The snapshot is intact,
+    /// but its decryption was not checked.
     KEYS_OUT_OF_REACH = "source-vault-keys-out-of-reach", Warning, ByItself,
-        "name a file with them as `keys_file`, or grant what `strongroom agent rbac` prints; the agent's log says what \
-         failed";
-    /// The VaultServer has `terminationPolicy: WipeOut`, and no point has its unseal keys. Who deletes it deletes the
-    /// only copy of them, and no snapshot opens again.
+        "set `keys_file` to a file with the unseal keys, or apply the permissions that \
+         `strongroom agent rbac` prints. The agent log shows the cause";
+    /// The VaultServer has `terminationPolicy: WipeOut`, and no backup contains its unseal keys.
+    /// Deleting the VaultServer deletes the only copy of the keys, after which no snapshot can be
+    /// decrypted.
     KEYS_AT_RISK = "source-vault-keys-at-risk", Critical, ByItself,
-        "set terminationPolicy to DoNotTerminate or Halt, and let the agent read the keys";
-    /// The token that takes snapshots may not restore one, as with the sample policy of KubeVault's pages. A restore
-    /// needs another token, or the root token if the point has it.
+        "set terminationPolicy to DoNotTerminate or Halt, and give the agent access to the \
+         unseal keys";
+    /// The token that takes Vault snapshots lacks permission to restore them. KubeVault's sample
+    /// policy has this limitation. A restore needs another token, or the root token if the backup
+    /// contains it.
     CANNOT_RESTORE = "source-vault-cannot-restore", Warning, ByItself,
-        "add `update` on sys/storage/raft/snapshot and sys/storage/raft/snapshot-force to its policy: docs/vault.md";
-    /// The VaultServer has `terminationPolicy: WipeOut`. Who deletes it deletes its unseal keys, and then the points
-    /// have the only copy.
+        "add `update` on sys/storage/raft/snapshot and sys/storage/raft/snapshot-force to the \
+         token's policy; see docs/vault.md";
+    /// The VaultServer has `terminationPolicy: WipeOut`. Deleting it also deletes its unseal keys,
+    /// leaving only the copies in backups.
     WIPE_OUT = "source-vault-wipe-out", Info, ByItself,
         "set terminationPolicy to DoNotTerminate or Halt";
 }

@@ -74,11 +74,13 @@ impl Target for Vault {
             let kept = share.file(secrets::FILE).await?;
             let is_whole = share.is_whole() && kept.is_none();
             let unfit = match is_whole {
-                true => self.version.map(|_| "a version is one of secrets, and none is chosen"),
-                false => self.keys_to.as_ref().map(|_| "single secrets change no unseal keys"),
+                true => self.version.map(|_| "--secret-version applies to individual secrets, but none are selected"),
+                false => self.keys_to.as_ref().map(|_| "--keys-to does not apply, because restoring individual secrets does not change \
+                 the unseal keys"),
             };
             if let Some(words) = unfit {
-                let remedy = "--secret-version goes with --include, --keys-to without it";
+                let remedy =
+                    "use --secret-version only with --include, and --keys-to only without it";
                 return Err(refusal(Code::InvalidArgument, words, remedy));
             }
             Ok(match is_whole {

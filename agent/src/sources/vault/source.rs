@@ -99,7 +99,7 @@ impl<'a> Vault<'a> {
                     Err(failure @ ApiFailure::Forbidden { .. })
                         if found.binding.backend != "consul" =>
                     {
-                        tracing::warn!(source = name, %failure, "its VaultServer is not looked at");
+                        tracing::warn!(source = name, %failure, "cannot read the VaultServer; skipping its status check");
                         None
                     }
                     read => read.map_err(failed)?,
@@ -116,7 +116,9 @@ impl<'a> Vault<'a> {
                     ("raft" | "", _, None) => Storage::Raft(found.token().await.map_err(failed)?),
                     _ => {
                         let words =
-                            "its backend is consul, and no VaultServer says which".to_owned();
+                            "Vault's storage backend is consul, but no VaultServer specifies \
+                             the Consul address"
+                                .to_owned();
                         return Err(missed(Miss::Never(troubles::BACKEND, words)));
                     }
                 }
@@ -166,7 +168,7 @@ impl<'a> Vault<'a> {
                 let server = consul::take::reach(std::slice::from_ref(endpoint)).await?;
                 let snapshot =
                     consul::take::consistent(&server, token.as_ref(), directory, stall).await?;
-                let lacks = |_| Miss::NotReady(format!("its Consul has no Vault beneath {folder}"));
+                let lacks = |_| Miss::NotReady(format!("Consul has no Vault data under {folder}"));
                 (snapshot.vault(Some(folder)).map_err(lacks)?, false)
             }
         };
@@ -186,7 +188,7 @@ impl<'a> Vault<'a> {
         if !outline.seal.is_shamir() {
             return Proof::Not(
                 troubles::SEAL_UNREADABLE,
-                format!("it is sealed by {}", outline.seal),
+                format!("Vault is sealed by {}", outline.seal),
             );
         }
         let (keys, prefix) = match self.keys().await {
@@ -202,7 +204,7 @@ impl<'a> Vault<'a> {
                         source = self.name,
                         fitting,
                         found,
-                        "not all unseal keys are this Vault's"
+                        "some unseal keys do not belong to this Vault"
                     );
                 }
                 let file = KeyFile::new(&outline.seal, &opened.shares, &keys, prefix);
@@ -220,7 +222,7 @@ impl<'a> Vault<'a> {
         match (&self.config.keys_file, &self.cluster) {
             (Some(file), _) => Ok((read_keys(file).map_err(|error| error.to_string())?, None)),
             (None, Some(cluster)) => cluster.keys().await,
-            (None, None) => Err("agent.toml names no keys_file".to_owned()),
+            (None, None) => Err("keys_file is not set in agent.toml".to_owned()),
         }
     }
 
@@ -257,10 +259,7 @@ impl<'a> Vault<'a> {
                 records::all(&opened.catalog)
                     .for_each(|(path, record)| taken.add_record(path, record));
                 if opened.catalog.unopened > 0 {
-                    taken.add_trouble(
-                        troubles::SEAL_UNREADABLE,
-                        "a namespace has a seal of its own",
-                    );
+                    taken.add_trouble(troubles::SEAL_UNREADABLE, "a namespace has its own seal");
                 }
                 true
             }
@@ -273,7 +272,7 @@ impl<'a> Vault<'a> {
         if is_too_weak {
             taken.add_trouble(
                 troubles::CANNOT_RESTORE,
-                "its token lacks `update` on a path of snapshots",
+                "the token lacks `update` on a snapshot endpoint",
             );
         }
         let unsealer = self.cluster.as_ref().map(|cluster| &cluster.binding.unsealer);

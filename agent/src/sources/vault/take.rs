@@ -33,7 +33,10 @@ pub(super) async fn attested(
     };
     let (_, bytes) = download.map_err(Miss::of_download)?;
     if !has_majority || !active.still_leads().await.map_err(Miss::of_download)? {
-        return Err(Miss::Spoilt(format!("{} did not lead to its end", server.address())));
+        return Err(Miss::Spoilt(format!(
+            "{} lost leadership during the snapshot",
+            server.address()
+        )));
     }
     let mut sought = canary.map(|canary| canary.name);
     let (snapshot, lacking) = blocking(move || {
@@ -46,7 +49,9 @@ pub(super) async fn attested(
     let snapshot = snapshot?;
     snapshot.require_exact(Product::Vault)?;
     match lacking {
-        Some(_) => Err(Miss::Spoilt("it lacks a write that was acknowledged before it".to_owned())),
+        Some(_) => Err(Miss::Spoilt(
+            "a write that Vault acknowledged before the snapshot is missing from it".to_owned(),
+        )),
         None => Ok(snapshot),
     }
 }

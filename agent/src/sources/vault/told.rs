@@ -31,10 +31,13 @@ fn tell(all: &[Differing], beside: &[Beside; 2]) -> Vec<Told> {
     let one = |path: &str| match (&old, &new) {
         (Ok(old), Ok(new)) => match old.get(path).zip(new.get(path)) {
             Some((old, new)) => of_secret(old, new),
-            None => Told::noted(Likeness::Differs, "its fields are not known: a snapshot lacks it"),
+            None => Told::noted(
+                Likeness::Differs,
+                "cannot compare fields: the secret is missing from one snapshot",
+            ),
         },
         (Err(why), _) | (_, Err(why)) => {
-            Told::noted(Likeness::Differs, format!("its fields are not known: {why}"))
+            Told::noted(Likeness::Differs, format!("cannot compare fields: {why}"))
         }
     };
     paths.iter().map(|path| one(path)).collect()
@@ -45,9 +48,9 @@ fn secrets<'p>(
     paths: impl Iterator<Item = &'p str>,
 ) -> Result<BTreeMap<String, Secret>, String> {
     let bytes =
-        SNAPSHOTS.iter().find_map(|name| beside.file(name)).ok_or("a point has no snapshot")?;
+        SNAPSHOTS.iter().find_map(|name| beside.file(name)).ok_or("one backup has no snapshot")?;
     let keys = beside.file(KEYS).and_then(|bytes| serde_json::from_slice::<KeyFile>(bytes).ok());
-    let keys = keys.ok_or("a point has no unseal keys")?.keys("the point");
+    let keys = keys.ok_or("one backup has no unseal keys")?.keys("the backup");
     let folder = beside.root.as_ref().and_then(Origin::of).and_then(|origin| origin.folder);
     let outline =
         Snapshot::check(Arc::new(bytes.to_vec())).and_then(|of| of.vault(folder.as_deref()));
@@ -77,7 +80,7 @@ fn of_secret(old: &Secret, new: &Secret) -> Told {
     let lines: Vec<String> = fields.chain(others).collect();
     // The record tells what became of its versions.
     match lines.is_empty() && old.versions_text() == new.versions_text() {
-        true => Told::noted(Likeness::Differs, "only times or older versions differ"),
+        true => Told::noted(Likeness::Differs, "only timestamps or older versions differ"),
         false => Told::of(lines),
     }
 }

@@ -5,33 +5,34 @@ use crate::sources::{Details, Trouble};
 
 pub(super) const KEYS_WRONG: Trouble = Trouble::failure(&Details::of_source(
     &finding::KEYS_WRONG,
-    "the unseal keys do not open the newest snapshot",
-    Some("the unseal keys do not open the snapshot"),
+    "the unseal keys do not decrypt the latest snapshot",
+    Some("the unseal keys do not decrypt the snapshot"),
 ));
 pub(super) const DAMAGED: Trouble = Trouble::failure(&Details::of_source(
     &finding::DAMAGED,
-    "the unseal keys are right, and not all of the newest snapshot opens",
-    Some("not all of the snapshot opens"),
+    "the unseal keys are correct, but part of the latest snapshot cannot be decrypted",
+    Some("part of the snapshot cannot be decrypted"),
 ));
 pub(super) const BACKEND: Trouble = Trouble::of_source(&Details::of_source(
     &finding::BACKEND,
-    "this Vault's storage is neither Raft nor a Consul that the agent knows: it is not backed up",
+    "Vault is not backed up, because its storage is neither Raft nor a Consul that the agent \
+     can locate",
     None,
 ));
 pub(super) const RELAY: Trouble = Trouble::of_source(&Details::of_source(
     &finding::RELAY,
-    "the AppBinding leads to the Vault of another cluster: it is not backed up from here",
+    "this agent does not back up Vault, because the AppBinding points to another cluster",
     None,
 ));
 pub(super) const SEAL_UNREADABLE: Trouble = Trouble::of_source(&Details::of_source(
     &finding::SEAL_UNREADABLE,
-    "the snapshot is whole, and sealed by a key that nobody here can read",
-    Some("auto-unseal, or a namespace's own seal: whole, not opened"),
+    "the snapshot is intact, but is sealed by a key that the agent cannot access",
+    Some("intact, but not decrypted: Vault uses auto-unseal or a namespace has its own seal"),
 ));
 pub(super) const KEYS_OUT_OF_REACH: Trouble = Trouble::of_source(&Details::of_source(
     &finding::KEYS_OUT_OF_REACH,
-    "the snapshot is whole, and the agent cannot read the unseal keys that would open it",
-    Some("unseal keys out of reach: whole, not opened"),
+    "the snapshot is intact, but the agent cannot read the unseal keys to decrypt it",
+    Some("intact, but not decrypted: the unseal keys are unavailable"),
 ));
 pub(super) const KEYS_AT_RISK: Trouble = Trouble::of_source(&Details::of_source(
     &finding::KEYS_AT_RISK,
@@ -40,12 +41,13 @@ pub(super) const KEYS_AT_RISK: Trouble = Trouble::of_source(&Details::of_source(
 ));
 pub(super) const CANNOT_RESTORE: Trouble = Trouble::of_source(&Details::of_source(
     &finding::CANNOT_RESTORE,
-    "the token may take snapshots, and not restore them",
+    "the token can take snapshots but cannot restore them",
     None,
 ));
 pub(super) const WIPE_OUT: Trouble = Trouble::of_source(&Details::of_source(
     &finding::WIPE_OUT,
-    "terminationPolicy is WipeOut: with the VaultServer its unseal keys go, but for those in the points",
+    "terminationPolicy is WipeOut: deleting the VaultServer deletes its unseal keys, leaving \
+     only the copies in backups",
     None,
 ));
 

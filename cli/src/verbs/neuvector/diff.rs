@@ -16,13 +16,13 @@ use crate::error::Result;
 /// Arguments of `neuvector diff`.
 #[derive(Debug, Args)]
 pub struct DiffArgs {
-    /// The older export
+    /// Older export
     old: PathBuf,
-    /// The newer one
+    /// Newer export
     new: PathBuf,
-    /// Only this key or folder of keys
+    /// Compare only this key or prefix
     path: Option<String>,
-    /// Print the values of fields that differ, too; sealed ones in clear
+    /// Also print the values of changed fields, including decrypted secrets
     #[arg(long)]
     show_values: bool,
     #[command(flatten)]
@@ -112,7 +112,7 @@ fn describe(view: &DiffView) -> String {
         lines.extend(fields.iter().map(|FieldView { field, unopened, old, new }| {
             match (old, new) {
                 _ if *unopened => {
-                    format!("    ? {field}: sealed anew, and not opened: it may be the same")
+                    format!("    ? {field}: re-encrypted; cannot decrypt it to compare")
                 }
                 (Some(old), Some(new)) => format!("    ~ {field}: {old} -> {new}"),
                 _ => format!("    ~ {field}"),
@@ -121,10 +121,10 @@ fn describe(view: &DiffView) -> String {
     }
     let number = |word: &str| view.keys.iter().filter(|key| key.change == word).count();
     let [added, removed, changed] = ["added", "removed", "changed"].map(number);
-    lines.push(format!("keys: {added} added, {removed} removed, {changed} changed; counters and times of logins aside"));
+    lines.push(format!("keys: {added} added, {removed} removed, {changed} changed (ignoring counters and login times)"));
     if !view.sections_left_out.is_empty() {
         lines.push(format!(
-            "not compared, for only one has them: the sections {}",
+            "sections not compared, because only one export has them: {}",
             view.sections_left_out.join(", ")
         ));
     }

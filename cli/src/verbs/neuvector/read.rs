@@ -17,10 +17,11 @@ use crate::output::Rows;
 /// Arguments of `neuvector list` and `get`.
 #[derive(Debug, Args)]
 pub struct ReadArgs {
-    /// The export, or a directory with the files of the controllers' volume or of a restored point
+    /// Export file, or a directory with a restored backup or the files from the controllers'
+    /// persistent volume
     file: PathBuf,
-    /// A key or a folder of keys, as object/config/server/ldap1, group/web, rules, rules/3, admission, registry or user
-    /// [default: all]
+    /// Key or prefix, such as object/config/server/ldap1, group/web, rules, rules/3, admission,
+    /// registry or user [default: all]
     path: Option<String>,
     #[command(flatten)]
     keys: KeyArgs,
@@ -69,12 +70,12 @@ pub(super) fn list(arguments: &ReadArgs, context: &Context) -> Result<()> {
     };
     let keys = in_order(&export).into_iter().filter(|(key, _)| is_chosen(key)).map(view).collect();
     context.screen.show(&ListView { keys }, |view| {
-        let mut rows = Rows::new(&["KEY", "PLACE", "WHAT", "SEALED"]);
+        let mut rows = Rows::new(&["KEY", "POSITION", "SUMMARY", "ENCRYPTED"]);
         for KeyView { key, place, about, sealed_fields, unopened_fields } in &view.keys {
             let name = |field: &String| {
                 let is_shut = unopened_fields.as_ref().is_some_and(|all| all.contains(field));
                 let name = field.rsplit('/').next().unwrap_or_default();
-                if is_shut { format!("{name} (does not open)") } else { name.to_owned() }
+                if is_shut { format!("{name} (cannot decrypt)") } else { name.to_owned() }
             };
             let names: Vec<String> = sealed_fields.iter().map(name).collect();
             let place = place.map(|place| place.to_string()).unwrap_or_default();
@@ -130,10 +131,13 @@ pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
         Shut::Wrapped | Shut::Malformed => Code::Damaged,
     };
     let fields = proto_types::count(shut.len() as u64, "field");
-    let words =
-        format!("printed still sealed: {fields}, as {} {}: {why}", field.key, field.pointer);
+    let words = format!(
+        "could not decrypt {fields}, so the output contains ciphertext; first failure: {} {}: \
+         {why}",
+        field.key, field.pointer
+    );
     Err(CliError::new(code, plain(&words))
-        .with_remedy("give the store Secret of the same installation with --keys"))
+        .with_remedy("pass the store Secret of the same installation with --keys"))
 }
 
 /// JSON that drives no terminal, and is JSON still.

@@ -20,7 +20,8 @@ const FIELDS_TOLD_MAX: usize = 20;
 /// Arguments of `neuvector verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// The export, or a directory with the files of the controllers' volume or of a restored point
+    /// Export file, or a directory with a restored backup or the files from the controllers'
+    /// persistent volume
     file: PathBuf,
     #[command(flatten)]
     keys: KeyArgs,
@@ -118,9 +119,9 @@ pub(super) fn require(file: &Path, verdict: &Verdict) -> Result<()> {
         State::Whole => return Ok(()),
         State::Incomplete => (
             Code::Partial,
-            format!("is incomplete: it lacks all of {}", verdict.lacking.join(", ")),
-            "export again: a controller that misses a lock leaves an endpoint out, and says that all went well. An import \
-             of this file would purge what it lacks",
+            format!("is incomplete: it has no keys for {}", verdict.lacking.join(", ")),
+            "create a new export. A controller that times out on a lock omits an endpoint but \
+             still reports success. Importing this file would delete the omitted configuration",
         ),
         State::Damaged => (
             Code::Damaged,
@@ -128,7 +129,8 @@ pub(super) fn require(file: &Path, verdict: &Verdict) -> Result<()> {
                 "is damaged: {}",
                 example(|shut| *shut == Shut::Wrapped).map(|(words, _)| words).unwrap_or_default()
             ),
-            "take an export from before the store Secret was another, or type those secrets in again",
+            "use an export from before the store Secret was replaced, or re-enter the affected \
+             secrets",
         ),
         State::Unopened => {
             let (words, why) = example(|shut| *shut != Shut::OtherBuild).unzip();
@@ -138,9 +140,10 @@ pub(super) fn require(file: &Path, verdict: &Verdict) -> Result<()> {
                 } else {
                     Code::WrongKey
                 },
-                format!("does not open with these keys: {}", words.unwrap_or_default()),
-                "give the store Secret of the same installation, as it was then or later; every installation calls its \
-                 first key 1",
+                format!("cannot be decrypted with these keys: {}", words.unwrap_or_default()),
+                "pass the store Secret of the same installation, from the time of the export or \
+                 later. Every installation numbers its first key 1, so a matching number does \
+                 not mean a matching key",
             )
         }
     };
@@ -149,68 +152,82 @@ pub(super) fn require(file: &Path, verdict: &Verdict) -> Result<()> {
 
 fn describe(view: &View<'_>, export: &Export) -> String {
     let role = match view.federation_role {
-        "master" => ", the primary of a federation",
-        "joint" => ", a managed cluster",
+        "master" => ", primary cluster",
+        "joint" => ", managed cluster",
         _ => "",
     };
     let sections = match view.sections {
         _ if export.header.has_all() => "all sections".to_owned(),
-        [] => "no section whole: an import of it purges nothing".to_owned(),
-        some => format!("only the section {}", some.join(", ")),
+        [] => "no complete section, so importing it deletes nothing".to_owned(),
+        some => format!("only these sections: {}", some.join(", ")),
     };
     let mut rows =
-        vec![("file", format!("{}, an export of NeuVector {}{role}", view.file, view.version))];
+        vec![("file", format!("{} (NeuVector {} export{role})", view.file, view.version))];
     rows.extend((!view.created_at.is_empty()).then(|| ("taken", view.created_at.to_owned())));
-    rows.push(("holds", format!("{}; {sections}", count(view.keys as u64, "key"))));
+    rows.push(("contents", format!("{}; {sections}", count(view.keys as u64, "key"))));
     rows.extend(
         (!view.lacking.is_empty())
-            .then(|| ("lacks", format!("all of {}", view.lacking.join(", ")))),
+            .then(|| ("missing", format!("all keys for {}", view.lacking.join(", ")))),
     );
-    let empty = format!("{}: a file cannot show whether these had keys", view.empty.join(", "));
+    let empty = format!(
+        "{} (the file does not show whether these were empty or omitted)",
+        view.empty.join(", ")
+    );
     rows.extend((!view.empty.is_empty()).then_some(("empty", empty)));
     for (number, KeyView { sealed, opened }) in &view.fields_by_key {
         let fields = count(*sealed as u64, "field");
         rows.push((
-            "sealed",
+            "encrypted",
             match view.has_secret {
                 true => {
-                    format!("{fields} under key {number} of the store Secret, which opens {opened}")
+                    format!("{fields} with store Secret key {number}: {opened} decrypted")
                 }
                 false => format!(
-                    "{fields} under key {number} of the store Secret: not opened, give --keys"
+                    "{fields} with store Secret key {number}: pass --keys to check decryption"
                 ),
             },
         ));
     }
     if view.fields_under_fixed_key > 0 {
         let fields = count(view.fields_under_fixed_key as u64, "field");
-        rows.push(("sealed", format!("{fields} under the vendor's fixed key: open to anybody")));
+        rows.push((
+            "encrypted",
+            format!("{fields} with the vendor's hard-coded key, which is publicly known"),
+        ));
     }
-    rows.extend((view.sealed_fields == 0).then(|| ("sealed", "no field".to_owned())));
+    rows.extend((view.sealed_fields == 0).then(|| ("encrypted", "no fields".to_owned())));
     rows.extend(view.advisory.map(|advisory| {
-        ("advisory", format!("{advisory}: upgrade to 5.4.7 or later first, then restore"))
+        ("advisory", format!("{advisory}: upgrade to 5.4.7 or later before you restore"))
     }));
     let told = view.unopened.iter().take(FIELDS_TOLD_MAX);
     rows.extend(
-        told.map(|FieldView { key, field, why }| ("unopened", format!("{key} {field}: {why}"))),
+        told.map(|FieldView { key, field, why }| {
+            ("cannot decrypt", format!("{key} {field}: {why}"))
+        }),
     );
     let more = view.unopened.len().saturating_sub(FIELDS_TOLD_MAX);
-    rows.extend((more > 0).then(|| ("unopened", format!("{more} more; --output json has all"))));
-    let remark =
-        |remark: &&str| ("form", format!("{remark}; `strongroom neuvector join` writes it anew"));
+    rows.extend(
+        (more > 0)
+            .then(|| ("cannot decrypt", format!("{more} more; pass --output json to list all"))),
+    );
+    let remark = |remark: &&str| {
+        ("format", format!("{remark}; run `strongroom neuvector join` to rewrite the file"))
+    };
     rows.extend(view.remarks.iter().map(remark));
     rows.push((
-        "verdict",
+        "result",
         match view.verdict {
             State::Whole if view.opened_fields < view.sealed_fields => {
-                "whole; not every field was opened"
+                "intact; some fields were not decrypted"
             }
-            State::Whole if view.fields_under_fixed_key > 0 => "whole, and open to anybody",
-            State::Whole if view.sealed_fields > 0 => "whole, and every field opens",
-            State::Whole => "whole",
+            State::Whole if view.fields_under_fixed_key > 0 => {
+                "intact, but encrypted with a publicly known key"
+            }
+            State::Whole if view.sealed_fields > 0 => "intact; all fields decrypted",
+            State::Whole => "intact",
             State::Incomplete => "incomplete",
             State::Damaged => "damaged",
-            State::Unopened => "nothing is missing, and these keys do not open it",
+            State::Unopened => "nothing is missing, but these keys do not decrypt the export",
         }
         .to_owned(),
     ));

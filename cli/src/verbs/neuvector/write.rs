@@ -17,9 +17,9 @@ use crate::staging::Staging;
 /// Arguments of `neuvector split`.
 #[derive(Debug, Args)]
 pub struct SplitArgs {
-    /// The export, or a directory that was restored from a point
+    /// Export file, or a directory with a restored backup
     file: PathBuf,
-    /// A new or empty directory; controllers read it as /var/neuvector/config/backup
+    /// New or empty output directory, to be used as /var/neuvector/config/backup on the controllers
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
     #[command(flatten)]
@@ -29,9 +29,10 @@ pub struct SplitArgs {
 /// Arguments of `neuvector join`.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// A directory with the files of the controllers' volume or of a restored point, or an export in any form
+    /// Directory with a restored backup or the files from the controllers' persistent volume, or an
+    /// export in any format
     file: PathBuf,
-    /// A new file, as NV.conf.gz
+    /// Output file to create, such as NV.conf.gz
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
     #[command(flatten)]
@@ -40,7 +41,7 @@ pub struct JoinArgs {
 
 #[derive(Debug, Args)]
 struct JudgedArgs {
-    /// Write it although `verify` would refuse it
+    /// Write the output even if the export fails `strongroom neuvector verify`
     #[arg(long)]
     as_it_is: bool,
     #[command(flatten)]
@@ -65,7 +66,7 @@ impl JudgedArgs {
         let verdict = Verdict::of(&export, &mut opener);
         if !self.as_it_is {
             verify::require(file, &verdict)
-                .map_err(|error| error.and_remedy("--as-it-is writes it all the same"))?;
+                .map_err(|error| error.and_remedy("pass --as-it-is to write it anyway"))?;
         }
         let view = View {
             to: shown::path(to),
@@ -83,13 +84,15 @@ impl View {
         let mut text = format!("wrote {} to {}\n", count(self.keys as u64, "key"), self.to);
         if !self.needs_keys.is_empty() {
             let numbers = self.needs_keys.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
-            let seen = if self.opened { "" } else { "; no Secret was seen to open it" };
+            let seen = if self.opened { "" } else { "; decryption was not checked" };
             text += &format!(
-                "{SECRET_NAME} with key {numbers} has to be there before the first controller starts{seen}\n"
+                "{SECRET_NAME} must contain key {numbers} before the first controller \
+                 starts{seen}\n"
             );
         }
         text.extend(
-            self.advisory.map(|advisory| format!("restore it into 5.4.7 or later ({advisory})\n")),
+            self.advisory
+                .map(|advisory| format!("restore into NeuVector 5.4.7 or later ({advisory})\n")),
         );
         text
     }
@@ -99,11 +102,12 @@ pub(super) fn split(SplitArgs { file, to, judged }: &SplitArgs, context: &Contex
     let (export, view) = judged.open(file, to)?;
     if !export.header.has_all() && !judged.as_it_is {
         let words = format!(
-            "{} has not all sections: controllers would start without the others",
+            "{} does not have all sections, so the controllers would start with a partial \
+             configuration",
             shown::path(file)
         );
         return Err(CliError::new(Code::Partial, words)
-            .with_remedy("take an export of all; --as-it-is writes it all the same"));
+            .with_remedy("export all sections, or pass --as-it-is to write it anyway"));
     }
     // Controllers that find this one file take the rest for empty.
     let staging = Staging::begin(to, VERSION_FILE)?;

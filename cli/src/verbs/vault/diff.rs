@@ -18,13 +18,13 @@ use crate::verbs::archive::{flawed, is_within};
 /// Arguments of `vault diff`.
 #[derive(Debug, Args)]
 pub struct DiffArgs {
-    /// The older snapshot
+    /// Older snapshot file
     old: PathBuf,
-    /// The newer one
+    /// Newer snapshot file
     new: PathBuf,
-    /// Only this mount, folder or secret
+    /// Compare only this mount, folder or secret
     path: Option<String>,
-    /// Print the values of fields that differ, too
+    /// Also print the values of changed fields
     #[arg(long)]
     show_values: bool,
     #[command(flatten)]
@@ -108,7 +108,7 @@ fn of_secret(path: &str, was: Option<&Secret>, is: Option<&Secret>, with_values:
             Some(versions.map(|versions| format!("versions {versions}")).into_iter().collect())
         }
     };
-    let what = what.unwrap_or_else(|| vec!["times, or older versions".to_owned()]);
+    let what = what.unwrap_or_else(|| vec!["timestamps or older versions".to_owned()]);
     Change { path: path.to_owned(), change: word(was.is_some(), is.is_some()), what, fields }
 }
 
@@ -131,7 +131,7 @@ fn of_mounts(catalogs: [&Catalog; 2]) -> impl Iterator<Item = Change> {
             (Some(was), Some(is)) if was.mark == is.mark || is.is_restless() => return None,
             (Some(_), Some(is)) if is.kv_version.is_some() => "settings".to_owned(),
             (Some(was), Some(is)) => {
-                format!("what {} holds: {} -> {} items", is.engine, was.entries, is.entries)
+                format!("{} data: {} -> {} items", is.engine, was.entries, is.entries)
             }
             (one, other) => engine(one.or(other)?),
         };
@@ -163,6 +163,8 @@ fn describe(view: &DiffView) -> String {
     let number = |word: &str| view.secrets.iter().filter(|secret| secret.change == word).count();
     let [added, removed, changed] = ["added", "removed", "changed"].map(number);
     lines.push(format!("secrets: {added} added, {removed} removed, {changed} changed"));
-    lines.extend(view.rekeyed.then(|| "other unseal keys open the newer one".to_owned()));
+    lines.extend(view.rekeyed.then(|| {
+        "Vault was rekeyed: the newer snapshot requires different unseal keys".to_owned()
+    }));
     lines.iter().map(|line| plain(line) + "\n").collect()
 }

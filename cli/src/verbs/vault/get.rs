@@ -20,14 +20,14 @@ use crate::when;
 /// Arguments of `vault get`.
 #[derive(Debug, Args)]
 pub struct GetArgs {
-    /// The snapshot
+    /// Vault snapshot file
     file: PathBuf,
-    /// The secret, as secret/shop/db
+    /// Path of the secret, such as secret/shop/db
     path: String,
-    /// This version, a deleted one too [default: the newest]
+    /// Version to print, which may be a deleted version [default: latest]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     version: Option<u64>,
-    /// Only the value of this field, as it is
+    /// Print only the raw value of this field
     #[arg(long, value_name = "NAME")]
     field: Option<String>,
     #[command(flatten)]
@@ -47,14 +47,15 @@ pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
     let Some(secret) = secrets.get(&path) else {
         let is_folder = catalog.secrets.keys().any(|name| is_within(name.as_bytes(), &path));
         let folder =
-            CliError::new(Code::NothingMatches, format!("{path} is a folder, and no secret"));
-        let folder = folder.with_remedy("`strongroom vault list` prints what is in it");
+            CliError::new(Code::NothingMatches, format!("{path} is a folder, not a secret"));
+        let folder =
+            folder.with_remedy("run `strongroom vault list FILE PATH` to list its secrets");
         return Err(if is_folder { folder } else { missing(catalog, &path) });
     };
     let (version, data) = wanted(&path, secret, arguments.version)?;
     if version.state == State::Deleted {
         screen.warn(&format!(
-            "version {} was deleted by then; Vault still had its value",
+            "version {} was deleted before the snapshot was taken, but not destroyed",
             version.number
         ));
     }
@@ -65,7 +66,7 @@ pub(super) fn run(arguments: &GetArgs, context: &Context) -> Result<()> {
     let Some(value) = fields.get(name) else {
         let has = fields.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
         let error = CliError::new(Code::NothingMatches, format!("{path} has no field {name}"));
-        return Err(error.with_remedy(format!("it has {}", plain(&has))));
+        return Err(error.with_remedy(format!("available fields: {}", plain(&has))));
     };
     match screen.is_json() {
         true => screen.show_data(value, |_| String::new()),
@@ -80,10 +81,12 @@ fn wanted<'s>(
 ) -> Result<(&'s Version, &'s RawValue)> {
     if secret.kv_version == 1 && number.is_some() {
         let error = CliError::usage(format!(
-            "--version: {} is kv version 1, which keeps none",
+            "--version: {} is a KV version 1 mount, which does not keep versions",
             secret.mount
         ));
-        return Err(error.with_remedy("leave it out; an older snapshot has what was there before"));
+        return Err(
+            error.with_remedy("omit --version; to get an earlier value, use an older snapshot")
+        );
     }
     let version = secret.version(number);
     if let Some(found) = version.and_then(|version| Some((version, version.data.as_deref()?))) {
@@ -94,12 +97,13 @@ fn wanted<'s>(
             format!("version {} of {path} was destroyed before the snapshot", version.number)
         }
         (None, Some(number)) => format!("the snapshot has no version {number} of {path}"),
-        (None, None) => format!("{path} has metadata and no version"),
+        (None, None) => format!("{path} has metadata but no versions"),
     };
     let has =
         Some(secret.versions_text()).filter(|has| !has.is_empty()).unwrap_or("none".to_owned());
-    let remedy =
-        format!("its versions here: {has}; choose one with --version, or take another snapshot");
+    let remedy = format!(
+        "versions in this snapshot: {has}. Choose one with --version, or use another snapshot"
+    );
     Err(CliError::new(Code::NothingMatches, words).with_remedy(remedy))
 }
 

@@ -15,17 +15,17 @@ use crate::error::{CliError, Result};
 use crate::share_entry::{SLIPS_MAX, Unseen};
 use crate::verbs::archive::{self, flawed};
 
-const FORMS: &str = "--keys takes what `vault operator init` printed, as text or JSON; the unsealer's Secret as YAML \
-                     or JSON, or mounted as a directory; or a key on each line, in hex or base64";
+const FORMS: &str = "--keys accepts the output of `vault operator init` (text or JSON), the unsealer's Secret \
+ (YAML, JSON or a mounted directory), or a file with one hex or base64 key per line";
 
 /// What opens a snapshot.
 #[derive(Debug, Args)]
 pub(super) struct KeyArgs {
-    /// Unseal keys: what `vault operator init` printed, the unsealer's Secret, or one on each line; may stand several
-    /// times [default: asked for on the terminal]
+    /// File with unseal keys: the output of `vault operator init`, the unsealer's Secret, or one
+    /// key per line; repeatable [default: prompt for the keys]
     #[arg(long, value_name = "FILE")]
     pub(super) keys: Vec<PathBuf>,
-    /// In a snapshot of Consul that holds several Vaults: the `path` of this one's storage
+    /// Storage `path` of the Vault to read, if a Consul snapshot contains several Vaults
     #[arg(long, value_name = "FOLDER")]
     consul_path: Option<String>,
 }
@@ -57,17 +57,16 @@ impl KeyArgs {
         let folders = snapshot.vault_folders();
         match (snapshot.product, &self.consul_path, snapshot.vault(self.consul_path.as_deref())) {
             (Product::Vault, Some(_), _) => Err(CliError::usage(format!(
-                "--consul-path: {} is Vault's own snapshot",
+                "--consul-path does not apply: {} is a Vault snapshot, not a Consul snapshot",
                 shown::path(path)
             ))),
             (Product::Consul, _, Err(Flaw::OtherProduct(_) | Flaw::Lacks(_)))
                 if !folders.is_empty() =>
             {
                 let (path, folders) = (shown::path(path), folders.join(", "));
-                let words = format!(
-                    "{path} is a snapshot of Consul, with Vault's storage beneath {folders}"
-                );
-                Err(CliError::usage(words).with_remedy("name one of them with --consul-path"))
+                let words = format!("{path} is a Consul snapshot with Vault data under {folders}");
+                Err(CliError::usage(words)
+                    .with_remedy("choose one of these paths with --consul-path"))
             }
             (.., outline) => outline.map_err(flawed(path)),
         }
@@ -84,47 +83,47 @@ impl KeyArgs {
             }
             opened.push(outline.open(&keys).map_err(shut(path))?);
         }
-        opened.try_into().map_err(|_| CliError::new(Code::Internal, "a file was not opened"))
+        opened
+            .try_into()
+            .map_err(|_| CliError::new(Code::Internal, "an input file was not decrypted"))
     }
 }
 
 fn ask(path: &Path, outline: &Outline) -> Result<Keys> {
     let wants = format!(
-        "{} wants {} of generation {}",
+        "{} requires {} of generation {}",
         shown::path(path),
         outline.seal,
         outline.short_generation()
     );
     if !std::io::stdin().is_terminal() {
-        let words = format!("{wants}, and there is no terminal to ask for them");
+        let words = format!("{wants}, but there is no terminal to prompt for them");
         return Err(CliError::new(Code::KeyMissing, words).with_remedy(FORMS));
     }
     let failed = |error: std::io::Error| {
-        CliError::new(Code::LocalIo, format!("cannot ask on the terminal: {error}"))
+        CliError::new(Code::LocalIo, format!("cannot prompt for unseal keys: {error}"))
     };
     let _unseen = Unseen::begin().map_err(failed)?;
     let (mut keys, mut before, mut slips) = (Keys::default(), format!("{wants}\n"), 0);
     let threshold = usize::from(outline.seal.threshold.max(1));
     while keys.shares.len() < threshold && slips < SLIPS_MAX {
         let number = keys.shares.len() + 1;
-        let prompt = format!(
-            "{}unseal key {number} of {threshold} (not shown): ",
-            std::mem::take(&mut before)
-        );
+        let prompt =
+            format!("{}unseal key {number} of {threshold} (hidden): ", std::mem::take(&mut before));
         let typed = match rpassword::prompt_password(prompt) {
             Ok(typed) if !typed.trim().is_empty() => Zeroizing::new(typed),
             Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(failed(error)),
             Ok(_) | Err(_) => break,
         };
-        let slip = match keys.add_share(format!("key {number} as typed"), &typed) {
-            Err(error) => format!("{error}; type it again\n"),
+        let slip = match keys.add_share(format!("entered key {number}"), &typed) {
+            Err(error) => format!("{error}; try again\n"),
             Ok(())
                 if keys.shares[..number - 1]
                     .iter()
                     .any(|of| of.hex() == keys.shares[number - 1].hex()) =>
             {
                 keys.shares.pop();
-                "that one was typed already; type another\n".to_owned()
+                "you already entered that key; enter a different one\n".to_owned()
             }
             Ok(()) => continue,
         };

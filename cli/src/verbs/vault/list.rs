@@ -19,9 +19,10 @@ use crate::when;
 /// Arguments of `vault list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// The snapshot
+    /// Vault snapshot file
     file: PathBuf,
-    /// Only this mount, folder or secret, as secret/shop [default: all, with the mounts]
+    /// List only this mount, folder or secret, such as secret/shop [default: all mounts and
+    /// secrets]
     path: Option<String>,
     #[command(flatten)]
     keys: KeyArgs,
@@ -99,14 +100,18 @@ pub(super) fn missing(catalog: &Catalog, path: &str) -> CliError {
     let readable: Vec<&str> = readable.map(|mount| mount.path.as_str()).collect();
     let remedy = match mount {
         Some(mount) if mount.kv_version.is_none() => format!(
-            "{} is a mount of {}, and only secrets of kv can be read: restore the snapshot into a spare Vault",
+            "{} is a mount of type {}, and only KV secrets can be read from a snapshot. To read \
+             other data, restore the snapshot into a spare Vault",
             mount.path, mount.engine
         ),
-        Some(mount) => format!("`strongroom vault list FILE {}` prints what is there", mount.path),
-        None if readable.is_empty() => "it has no mount of kv".to_owned(),
-        None => format!("a path begins with its mount: {}", readable.join(", ")),
+        Some(mount) => format!(
+            "run `strongroom vault list FILE {}` to list the secrets in this mount",
+            mount.path
+        ),
+        None if readable.is_empty() => "the snapshot has no KV mounts".to_owned(),
+        None => format!("start the path with a KV mount: {}", readable.join(", ")),
     };
-    CliError::new(Code::NothingMatches, format!("the snapshot has no secret {path}"))
+    CliError::new(Code::NothingMatches, format!("secret {path} not found in the snapshot"))
         .with_remedy(plain(&remedy))
 }
 
@@ -127,7 +132,7 @@ pub(super) fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
         return Err(missing(catalog, &path));
     }
     if catalog.unopened > 0 {
-        context.screen.warn("namespaces with seals of their own are not listed");
+        context.screen.warn("namespaces that have their own seal are not listed");
     }
     context.screen.show(&view, |view| {
         let is_one_of_kv = matches!(view.mounts[..], [mount] if mount.kv_version.is_some());
@@ -143,7 +148,7 @@ pub(super) fn run(arguments: &ListArgs, context: &Context) -> Result<()> {
 fn mounts(view: &ListView<'_>) -> String {
     let mut secrets: BTreeMap<&str, u64> = BTreeMap::new();
     view.secrets.iter().for_each(|secret| *secrets.entry(secret.mount).or_default() += 1);
-    let mut rows = Rows::new(&["MOUNT", "ENGINE", "HOLDS"]);
+    let mut rows = Rows::new(&["MOUNT", "ENGINE", "CONTENTS"]);
     for mount in &view.mounts {
         rows.push(match mount.kv_version {
             Some(version) => {
@@ -163,7 +168,10 @@ fn secrets_table(view: &ListView<'_>, context: &Context) -> String {
             .updated_ms
             .map(|at| when::local(LogTime::from_millis(at), context.now.time_zone()));
         let versions = Some(secret.versions_text()).filter(|text| !text.is_empty());
-        let state = secret.version(None).map_or("empty", |version| version.state.as_str());
+        let state = secret.version(None).map_or("empty", |version| match version.state {
+            State::There => "active",
+            state => state.as_str(),
+        });
         rows.push([
             *path,
             state,

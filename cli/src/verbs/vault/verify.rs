@@ -15,9 +15,9 @@ use crate::verbs::archive::{ArchiveView, flawed, sheet};
 
 /// Arguments of `vault verify`.
 #[derive(Debug, Args)]
-#[command(mut_arg("keys", |keys| keys.help("Unseal keys, in any form that `vault list` takes [default: none; nothing is opened]")))]
+#[command(mut_arg("keys", |keys| keys.help("File with unseal keys, in any format that `vault list` accepts [default: none; skip decryption]")))]
 pub struct VerifyArgs {
-    /// The snapshot
+    /// Vault snapshot file
     file: PathBuf,
     #[command(flatten)]
     keys: KeyArgs,
@@ -72,11 +72,13 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
     let opened =
         (!keys.keys.is_empty()).then(|| outline.open(&given)).transpose().map_err(shut(file))?;
     let reason = match &opened {
-        Some(opened) => {
-            (opened.catalog.unopened > 0).then_some("a namespace has a seal of its own")
+        Some(opened) => (opened.catalog.unopened > 0).then_some("a namespace has its own seal"),
+        None if outline.seal.is_shamir() => {
+            Some("decryption was not checked: pass --keys to check it")
         }
-        None if outline.seal.is_shamir() => Some("no keys were given: --keys opens it"),
-        None => Some("auto-unseal: only a Vault that reaches that key opens it"),
+        None => Some(
+            "the snapshot uses auto-unseal, so only a Vault with access to the seal key can decrypt it",
+        ),
     };
     let view = VerifyView {
         archive: ArchiveView::of(file, snapshot),
@@ -89,7 +91,7 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
     context.screen.show(&view, |view| {
         let mut rows = view.archive.rows(context);
         rows.push((
-            "wants",
+            "requires",
             plain(&format!("{}, generation {}", view.seal, outline.short_generation())),
         ));
         if let Some(opened) = &view.opened {
@@ -97,20 +99,30 @@ pub(super) fn run(VerifyArgs { file, keys }: &VerifyArgs, context: &Context) -> 
             let [mounts, secrets] =
                 [mounts, secrets].map(|(number, what)| count(number as u64, what));
             let sums = if snapshot.product == agent_archive::Product::Vault {
-                ", the sealed sums"
+                ", the sealed checksums"
             } else {
                 ""
             };
             rows.push((
-                "opened",
+                "decrypted",
                 format!("the keyring{sums} and {} entries: {mounts}, {secrets}", opened.entries),
             ));
-            rows.push(("keys", format!("{} of those given are its", opened.keys)));
+            rows.push((
+                "keys",
+                format!("{} of the provided keys belong to this snapshot", opened.keys),
+            ));
             rows.extend(
-                opened.other_keys.iter().map(|place| ("", plain(&format!("{place} is not")))),
+                opened
+                    .other_keys
+                    .iter()
+                    .map(|place| ("", plain(&format!("{place} does not belong to it")))),
             );
         }
-        rows.push((view.proof, view.reason.unwrap_or("these keys open all of it").to_owned()));
+        let status = if view.reason.is_none() { "complete" } else { "incomplete" };
+        rows.push((
+            status,
+            view.reason.unwrap_or("these keys decrypt the entire snapshot").to_owned(),
+        ));
         sheet(&rows)
     })
 }

@@ -95,8 +95,8 @@ pub(super) async fn plan<'p>(
             let entries: Vec<Entry> = serde_json::from_slice(&bytes).map_err(|_| {
                 refusal(
                     Code::UnsupportedVersion,
-                    "its keys have another form",
-                    "use a newer strongroom",
+                    "the saved Consul keys have an unsupported format",
+                    "upgrade strongroom",
                 )
             })?;
             entries.into_iter().filter_map(Entry::into_key).filter(is_chosen).collect()
@@ -123,12 +123,13 @@ pub(super) async fn plan<'p>(
         };
         let live = if can_be_named(&key) { read(&consul, &path).await } else { Ok(None) };
         let line = match &live {
-            _ if !can_be_named(&key) => {
-                line(Action::Refused, "no URL has its name: it comes with the whole state")
-            }
-            Ok(None) => line(Action::Create, "not there"),
+            _ if !can_be_named(&key) => line(
+                Action::Refused,
+                "the key name cannot be used in a URL; only a full snapshot restore can restore it",
+            ),
+            Ok(None) => line(Action::Create, "missing"),
             Ok(Some(live)) if live.mark() == key.mark() => {
-                line(Action::Unchanged, "as in the point")
+                line(Action::Unchanged, "matches the backup")
             }
             Ok(Some(live)) => {
                 let parts =
@@ -143,7 +144,7 @@ pub(super) async fn plan<'p>(
                 }
             }
             Err(error) if error.is_forbidden() => {
-                line(Action::Refused, "the token may not read it")
+                line(Action::Refused, "the token lacks read permission")
             }
             Err(_) => return live.map(|_| None),
         };
@@ -167,7 +168,7 @@ impl Keys<'_> {
             .await;
         match answer.and_then(archives::Answer::json) {
             Ok(true) => Ok(()),
-            Ok(false) => Err("somebody wrote it since the plan was made; that stays".to_owned()),
+            Ok(false) => Err("modified after the restore was planned; not overwritten".to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -182,7 +183,7 @@ impl Keys<'_> {
         }
         match read(&self.consul, &line.path).await {
             Ok(Some(now)) if now.mark() == key.mark() => (line.as_planned(), true),
-            Ok(_) => (line.ended(Outcome::NotEqual, "it is another now"), true),
+            Ok(_) => (line.ended(Outcome::NotEqual, "the live key differs from the backup"), true),
             Err(error) => (line.ended(Outcome::NotCompared, error), false),
         }
     }

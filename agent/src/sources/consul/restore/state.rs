@@ -36,11 +36,11 @@ impl Seen {
     /// The keys that `now` has otherwise, each with how.
     fn differing(&self, now: &Self) -> Vec<(String, &'static str)> {
         let own = self.marks.iter().filter_map(|(path, mark)| match now.marks.get(path) {
-            None => Some((path, "only in the point")),
+            None => Some((path, "only in the backup")),
             Some(other) => (other != mark).then_some((path, "differs")),
         });
         let more = now.marks.keys().filter(|path| !self.marks.contains_key(*path));
-        let all = own.chain(more.map(|path| (path, "not in the point")));
+        let all = own.chain(more.map(|path| (path, "not in the backup")));
         all.map(|(path, how)| (String::from_utf8_lossy(path).into_owned(), how)).collect()
     }
 }
@@ -71,11 +71,11 @@ pub(super) async fn plan(share: Share<'_>, consul: Reached) -> Result<State<'_>,
         before => before?,
     };
     let action = Line::by_policy(share.request.on_conflict);
-    let mut line = Line::new("consul.snap", "snapshot", action, "it has a state of its own");
+    let mut line = Line::new("consul.snap", "snapshot", action, "Consul has existing data");
     line.bytes = past.snapshot.archive.meta.size;
     line.changes.push(format!("{} of the keys", past.differing(&before).len()));
     if before.token != past.token {
-        line.changes.push("its bootstrap token".to_owned());
+        line.changes.push("bootstrap token".to_owned());
     }
     Ok(State { share, consul, past, before, line })
 }
@@ -158,10 +158,12 @@ impl Part for State<'_> {
                 }
                 Err(miss) => report.items = vec![self.line.ended(Outcome::NotCompared, miss)],
             }
-            let note = "its keys were compared; its catalogue and tokens are the point's, too, and agents change the first";
+            let note = "only KV data was compared. The catalog and ACL tokens were also restored, and \
+             Consul agents will update the catalog";
             report.notes.push(note.to_owned());
             if self.share.origin.folder.is_some() {
-                let note = "its Vault opens with the point's unseal keys now: `restore --to DIR --include keys.json` gives them";
+                let note = "the Vault stored in this Consul now requires the backup's unseal keys. To get \
+                 them, run `strongroom restore --to DIR --include keys.json`";
                 report.notes.push(note.to_owned());
             }
             Ok(report)

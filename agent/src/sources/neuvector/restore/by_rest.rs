@@ -36,7 +36,7 @@ impl ByRest<'_> {
     fn way(&self, piece: &Piece, live: &Export, after: Option<u64>) -> Result<Way, &'static str> {
         let key = &piece.target;
         let wanted =
-            self.opened(&self.part.wanted, key).ok_or("a field of it does not open here")?;
+            self.opened(&self.part.wanted, key).ok_or("one of its fields cannot be decrypted")?;
         let now =
             live.pairs.get(key).map(|value| self.past.opener.borrow_mut().opened(key, value).0);
         let file_rule = key
@@ -52,7 +52,7 @@ impl ByRest<'_> {
             .map(|(export, key)| self.opened(export, key))
         {
             [Some(wanted), Some(found)] => rest::is_back(&piece.target, &wanted, &found),
-            _ => Err(vec!["all of it".to_owned()]),
+            _ => Err(vec!["the entire value".to_owned()]),
         }
     }
 
@@ -66,7 +66,7 @@ impl ByRest<'_> {
                 Ok(way) => way,
                 Err(why) => {
                     (line.action, line.reason) =
-                        (Action::Refused, format!("{why}: it comes back without --keep-sessions"));
+                        (Action::Refused, format!("{why} (restore it without --keep-sessions)"));
                     continue;
                 }
             };
@@ -77,7 +77,8 @@ impl ByRest<'_> {
             let is_placed = !line.changes.iter().any(|change| change == "place");
             match keys.into_iter().find(|key| is_placed && self.is_back(piece, live, key).is_ok()) {
                 Some(key) => {
-                    (line.action, line.reason) = (Action::Unchanged, format!("it is back as {key}"))
+                    (line.action, line.reason) =
+                        (Action::Unchanged, format!("already restored as {key}"))
                 }
                 None => differs.extend(
                     way.differs
@@ -89,7 +90,7 @@ impl ByRest<'_> {
         self.join_files(lines);
         differs
             .into_iter()
-            .map(|(of, what)| format!("with --keep-sessions, of {of}: {what}"))
+            .map(|(of, what)| format!("with --keep-sessions, for {of}: {what}"))
             .collect()
     }
 
@@ -105,11 +106,14 @@ impl ByRest<'_> {
             };
             let (place, action, reason) = match places.get(&*format!("file_monitor/{group}")) {
                 Some(monitor) if lines[*monitor].action != Action::Unchanged => continue,
-                Some(monitor) => (*monitor, Action::Overwrite, "its file_rule is written with it"),
+                Some(monitor) => {
+                    (*monitor, Action::Overwrite, "written together with its file_rule")
+                }
                 None => (
                     *place,
                     Action::Refused,
-                    "the REST API writes it with the group's file_monitor: choose that, too",
+                    "the REST API writes it together with the group's file_monitor; include \
+                     that key too",
                 ),
             };
             (lines[place].action, lines[place].reason) = (action, reason.to_owned());
@@ -175,7 +179,7 @@ impl ByRest<'_> {
                 ),
             }
         };
-        let notes = vec!["equal but for what the plan said: nobody was logged out".to_owned()];
+        let notes = vec!["the restored keys match the backup, except as noted in the plan; no users were logged out".to_owned()];
         Ok(Report { items: all().zip(likeness).map(ended).collect(), notes, ..Report::default() })
     }
 }

@@ -9,7 +9,7 @@ use crate::restore::{Action, Difference, ItemReport, Outcome};
 const VALUE_CHARS_MAX: usize = 200;
 
 pub(super) const LOGGED_OUT: &str =
-    "the import logs everybody out of NeuVector's console; API keys go on working";
+    "the import logs all users out of the NeuVector console; API keys keep working";
 
 /// `in_the_way`: what is done where the key has another value.
 pub(super) fn of_key(key: &str, wanted: &Export, likeness: &Likeness, in_the_way: Action) -> Line {
@@ -18,9 +18,9 @@ pub(super) fn of_key(key: &str, wanted: &Export, likeness: &Likeness, in_the_way
         ..Line::new(&endpoint::path_of(key), "key", action, reason)
     };
     match likeness {
-        Likeness::Equal => line(Action::Unchanged, "as in the point"),
+        Likeness::Equal => line(Action::Unchanged, "matches the backup"),
         Likeness::Own(why) => line(Action::Unchanged, why),
-        Likeness::Missing => line(Action::Create, "not there"),
+        Likeness::Missing => line(Action::Create, "missing"),
         Likeness::Differs(fields) => {
             Line { changes: fields.clone(), ..line(in_the_way, "differs") }
         }
@@ -38,12 +38,12 @@ pub(super) fn of_secret(action: Action, reason: &str) -> Line {
 pub(super) fn unlike(line: &Line, likeness: &Likeness) -> Option<ItemReport> {
     Some(match likeness {
         Likeness::Equal | Likeness::Own(_) => return None,
-        Likeness::Missing => line.ended(Outcome::NotEqual, "a second export lacks it"),
+        Likeness::Missing => line.ended(Outcome::NotEqual, "missing from the verification export"),
         Likeness::Differs(fields) => {
             line.ended(Outcome::NotEqual, format!("differs: {}", fields.join(", ")))
         }
         Likeness::Unopened(fields) => {
-            line.ended(Outcome::NotCompared, format!("not opened here: {}", fields.join(", ")))
+            line.ended(Outcome::NotCompared, format!("cannot decrypt: {}", fields.join(", ")))
         }
     })
 }

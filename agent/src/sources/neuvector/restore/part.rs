@@ -52,8 +52,8 @@ pub(super) async fn whole_export(
         None => Ok(export),
         Some(why) => Err(refusal(
             Code::Unavailable,
-            format!("what the controllers export cannot be relied on: {why}"),
-            "give the command again when they are less busy; after an import that failed, restore the whole",
+            format!("the controllers' export is unreliable: {why}"),
+            "retry when the controllers are less busy. After a failed import, run a full restore",
         )),
     }
 }
@@ -93,24 +93,23 @@ pub(super) async fn plan<'p>(past: Past<'p>, reach: Reach<'p>) -> Result<Keys<'p
     let is_sealed = Field::all(&reduced).iter().any(|field| matches!(field.seal, Seal::Key(_)));
     if let Some(secret) = keys.past.backup.secret.as_ref().filter(|_| is_sealed) {
         keys.adds_keys = live_secret.union(secret).map_err(clash)? != live_secret;
-        keys.others.extend(
-            keys.adds_keys
-                .then(|| lines::of_secret(Action::Create, "the point's keys beside its own")),
-        );
+        keys.others.extend(keys.adds_keys.then(|| {
+            lines::of_secret(Action::Create, "the backup's keys are added to the existing keys")
+        }));
     }
     let targets: std::collections::BTreeSet<&String> =
         keys.part.pieces.iter().map(|piece| &piece.target).collect();
     for key in reduced.pairs.keys().filter(|key| !targets.contains(key)) {
         let line = Line::new(&endpoint::path_of(key), "key", Action::Adjust, "merged");
         keys.others.push(Line {
-            changes: vec!["merged with the live one".to_owned()],
+            changes: vec!["merged with the live value".to_owned()],
             is_companion: true,
             ..line
         });
     }
     if keys.lines.iter().any(|line| line.action.writes() || line.action == Action::Conflict) {
         keys.warnings
-            .push(format!("{}. With --keep-sessions nobody is logged out", lines::LOGGED_OUT));
+            .push(format!("{}. Pass --keep-sessions to keep users logged in", lines::LOGGED_OUT));
     }
     Ok(keys)
 }
@@ -127,13 +126,13 @@ fn line(piece: &Piece, wanted: &Export, past: &Past<'_>) -> Line {
         (Some(why), _) => (line.action, line.reason) = (Action::Refused, why.to_owned()),
         (None, Some((field, shut))) => {
             (line.action, line.reason) =
-                (Action::Refused, format!("its field {} is of no use: {shut}", field.pointer));
+                (Action::Refused, format!("field {} is unusable: {shut}", field.pointer));
         }
         _ if piece.target != piece.key => {
-            line.reason = format!("it was {}, whose id is another rule's now", piece.key);
+            line.reason = format!("was {}, but another rule now has that ID", piece.key);
         }
         _ if piece.reason == Reason::Needed => {
-            line.reason = "not there, and what was chosen needs it".to_owned()
+            line.reason = "missing, and required by a selected key".to_owned()
         }
         _ => {}
     }
@@ -189,7 +188,7 @@ impl Keys<'_> {
                 Ending::Done | Ending::Unknown => {}
             }
         }
-        report.notes.push("everybody was logged out of NeuVector's console".to_owned());
+        report.notes.push("all users were logged out of the NeuVector console".to_owned());
         Ok(report)
     }
 
@@ -215,8 +214,8 @@ impl Keys<'_> {
         };
         if let Some((key, _)) = now.iter().find(is_changed) {
             let words =
-                format!("somebody wrote {key} since the plan was made: nothing was changed");
-            return Err(refusal(Code::Conflict, words, "give the command again"));
+                format!("{key} was modified after the restore was planned; nothing was changed");
+            return Err(refusal(Code::Conflict, words, "run the command again"));
         }
         if !self.reach.target.keeps_sessions {
             return self.by_import(live, run).await;
@@ -275,7 +274,7 @@ impl Part for Keys<'_> {
                 all.filter(|((_, line), _)| line.action == Action::Unchanged)
             {
                 if let Likeness::Own(why) = piece.likeness {
-                    *item = line.ended(Outcome::Skipped, format!("not as in the point: {why}"));
+                    *item = line.ended(Outcome::Skipped, format!("differs from the backup: {why}"));
                 }
             }
             Ok(())

@@ -36,7 +36,7 @@ impl<'p> Past<'p> {
             named.filter_map(|item| Some((&*item.key.source, Installation::of(item)?))).collect();
         if roots.len() > 1 {
             let names: Vec<&str> = roots.iter().map(|(source, _)| *source).collect();
-            let words = format!("the point has several of them: {}", names.join(", "));
+            let words = format!("the backup has several matching sources: {}", names.join(", "));
             return Err(refusal(Code::InvalidArgument, words, "choose one with --source"));
         }
         let (source, installation) = roots.pop().ok_or(RestoreError::NothingMatches)?;
@@ -48,8 +48,8 @@ impl<'p> Past<'p> {
         let other = || {
             refusal(
                 Code::UnsupportedVersion,
-                "its items have another form",
-                "use a newer strongroom",
+                "the backup's NeuVector items have an unsupported format",
+                "upgrade strongroom",
             )
         };
         let mut backup = Backup::of_files(&files).ok_or_else(other)?;

@@ -27,9 +27,9 @@ pub(super) const AFTER_BOOTSTRAP: &str = "-Restore-1";
 /// A pod is ready some ten seconds before its API listens.
 const API_MAX: Duration = Duration::from_secs(20);
 
-const OF_OTHER_CLUSTER: &str = "in another cluster learned groups and rules name workloads that are not there, the cluster's \
-    name and the addresses in groups are those of the old one, sign-on by SAML or OIDC leads back to the old console, and \
-    a federation has to be joined anew";
+const OF_OTHER_CLUSTER: &str = "in another cluster, learned groups and rules refer to workloads \
+    that do not exist, the cluster name and group addresses keep their old values, SAML and OIDC \
+    sign-on redirects to the old console, and the cluster must rejoin its federation";
 
 impl From<ApiFailure> for RestoreError {
     fn from(failure: ApiFailure) -> Self {
@@ -42,13 +42,15 @@ pub(super) fn missed(miss: impl Into<Miss>) -> RestoreError {
     let miss = miss.into();
     let remedy = match miss.code() {
         Code::Unavailable => {
-            "from outside of the cluster: `kubectl port-forward -n NAMESPACE deploy/neuvector-controller-pod 10443 20443 \
-             30443`, and --neuvector-address https://127.0.0.1:10443; then give the command again"
+            "from outside the cluster, run `kubectl port-forward -n NAMESPACE \
+             deploy/neuvector-controller-pod 10443 20443 30443`, then retry with \
+             --neuvector-address https://127.0.0.1:10443"
         }
         Code::PermissionDenied => {
-            "give an API key of the role admin by --neuvector-key-file; on a primary: fedAdmin"
+            "pass an API key with the admin role (fedAdmin on a primary cluster) with \
+             --neuvector-key-file"
         }
-        _ => "correct what the sentence names; docs/neuvector.md has the options",
+        _ => "fix the reported problem and retry; docs/neuvector.md describes the flags",
     };
     refusal(miss.code(), miss, remedy)
 }
@@ -112,13 +114,14 @@ impl<'t> Reach<'t> {
             }
             None if is_other => {
                 let words = format!(
-                    "the point is of another cluster than {name:?}: nothing was changed. NeuVector's vendor advises \
-                     against that: {OF_OTHER_CLUSTER}; to restore into it all the same, give --into-cluster {name}"
+                    "the backup was not taken from cluster {name:?}; nothing was changed. \
+                     NeuVector's vendor advises against this restore: \
+                     {OF_OTHER_CLUSTER}. To restore anyway, pass --into-cluster {name}"
                 );
                 return Err(refusal(
                     Code::WrongCluster,
                     words,
-                    "a cluster that was built anew is another one, too",
+                    "a rebuilt cluster also counts as a different cluster",
                 ));
             }
             _ => {}
@@ -192,15 +195,11 @@ impl<'t> Reach<'t> {
         let is =
             release.map_or_else(|| "older than 5.4.7".to_owned(), |release| release.to_string());
         let words = format!(
-            "the controllers are {is}, and this point needs {least} or later: nothing was restored. NeuVector takes the \
-             export of a newer version without a word, and up to 5.4.6 it seals under a key that everybody knows \
-             ({ADVISORY})"
+            "the controllers are {is}, but this backup needs {least} or later; nothing was \
+             restored. NeuVector imports exports from newer versions without warning, and \
+             versions up to 5.4.6 encrypt with a publicly known key ({ADVISORY})"
         );
-        Err(refusal(
-            Code::UnsupportedVersion,
-            words,
-            "upgrade NeuVector first, then give the command again",
-        ))
+        Err(refusal(Code::UnsupportedVersion, words, "upgrade NeuVector, then retry"))
     }
 
     pub(super) async fn door(&self, need: Need) -> Result<Door, RestoreError> {
@@ -272,8 +271,9 @@ impl<'t> Reach<'t> {
                     None => None,
                 };
                 self.has_entered.set(true);
-                let words = "the controllers are new, and do not take the password of neuvector-bootstrap-secret";
-                let remedy = "delete all their pods at once, so that they begin with that one; then give the command again";
+                let words = "the newly installed controllers reject the password in neuvector-bootstrap-secret";
+                let remedy = "delete all controller pods at once so that they restart with that password, \
+                 then retry";
                 Ok(Entrance {
                     by: by.ok_or_else(|| refusal(Code::Unauthenticated, words, remedy))?,
                     controller,
@@ -289,18 +289,22 @@ impl<'t> Reach<'t> {
             Door::Away => refusal(
                 Code::Unavailable,
                 self.cluster.none_runs(),
-                "start the controllers, or name their namespace with --neuvector-namespace",
+                "start the controllers, or set their namespace with --neuvector-namespace",
             ),
             Door::New(_) => refusal(
                 Code::Conflict,
-                "the controllers are empty: a part has nothing to go into",
-                "restore the whole, without --include",
+                "cannot run a partial restore, because the controllers have no configuration",
+                "omit --include to run a full restore",
             ),
             Door::Shut(controller) | Door::Open(Entrance { controller, .. }) => refusal(
                 Code::PermissionDenied,
-                format!("{} takes nothing that is at hand as an admin's", controller.address()),
-                "give an API key of the role admin by --neuvector-key-file, or the password of `admin` by \
-                 --neuvector-password-file. A try without may count as a failed login of `admin`, and five block it",
+                format!(
+                    "{} accepts none of the available credentials for admin access",
+                    controller.address()
+                ),
+                "pass an API key with the admin role with --neuvector-key-file, or the `admin` \
+                 password with --neuvector-password-file. An attempt without either may count \
+                 as a failed login, and five failed logins lock the `admin` account",
             ),
         }
     }
@@ -337,11 +341,12 @@ impl<'t> Reach<'t> {
 /// The live Secret has another key under a number of the point's.
 pub(super) fn clash(number: u32) -> RestoreError {
     let words = format!(
-        "key {number} of the live store Secret is another than key {number} of the point: nothing was imported. A Secret \
-         that is swapped under controllers breaks their admission webhooks at their next start"
+        "key {number} of the live store Secret differs from key {number} in the backup; nothing \
+         was imported. Replacing the Secret while controllers are running breaks their \
+         admission webhooks at the next restart"
     );
-    let remedy = "if NeuVector made it anew under running controllers, put the old one back (docs/neuvector.md); a part \
-                  comes back with --keep-sessions; for the whole, stop all controllers, empty their volume, delete the \
-                  Secret, and give the command again";
+    let remedy = "if NeuVector recreated the Secret while the controllers were running, restore the old \
+     Secret (see docs/neuvector.md). For a partial restore, pass --keep-sessions. For a full \
+     restore, stop all controllers, empty their volume, delete the Secret, then retry";
     refusal(Code::WrongKey, words, remedy)
 }

@@ -105,7 +105,7 @@ impl Resources<'_> {
             Turn::Before => "before the import".to_owned(),
             Turn::After => "after the import".to_owned(),
             Turn::Later => {
-                format!("after the import, as point {} has it", self.point.info().sequence)
+                format!("after the import, from backup {}", self.point.info().sequence)
             }
         };
         let planned =

@@ -54,8 +54,9 @@ impl Reach<'_> {
             _ if is_coming => self.await_pods(&[], run).await,
             _ => Err(refusal(
                 Code::Unavailable,
-                "the store Secret and the custom resources are in place, and no controller is to run: nothing was imported",
-                "now install NeuVector, or scale neuvector-controller-pod up; then give the command again",
+                "the store Secret and the custom resources are in place, but NeuVector is not \
+                 installed or is scaled to zero; nothing was imported",
+                "install NeuVector or scale up neuvector-controller-pod, then retry",
             )),
         }
     }
@@ -90,9 +91,10 @@ impl Reach<'_> {
         }
         Err(refusal(
             Code::Unavailable,
-            "the controllers were replaced, and their ports 20443 and 30443 do not answer: nothing was imported",
-            "from outside of the cluster forward these two beside 10443; within, see that no NetworkPolicy is in the way, \
-             and the controllers' logs; then give the command again",
+            "the controller pods were replaced, but ports 20443 and 30443 are unreachable; \
+             nothing was imported",
+            "from outside the cluster, forward both ports in addition to 10443. Inside the \
+             cluster, check NetworkPolicies and the controller logs. Then retry",
         ))
     }
 
@@ -111,7 +113,7 @@ impl Reach<'_> {
     async fn await_pods(&self, old: &[Pod], run: &Run<'_>) -> Result<(), RestoreError> {
         let began = Instant::now();
         run.progress.waits(&format!(
-            "for NeuVector's controllers, {} s at most",
+            "for the NeuVector controllers (timeout {} s)",
             self.target.wait.as_secs()
         ));
         loop {

@@ -86,13 +86,13 @@ impl Whole<'_> {
             report.items.extend(lines::unlike(&line(key), &likeness));
         }
         let surplus = |key: &String| {
-            line(key).ended(Outcome::NotEqual, "the point lacks it, and it is still there")
+            line(key).ended(Outcome::NotEqual, "not in the backup, but still present")
         };
         report.items.extend(side.surplus().map(surplus));
         report.notes.extend((own > 0).then(|| {
             format!(
-                "not compared: {} that NeuVector decides by itself, from custom resources, namespaces, Services, its \
-                 federation or what it learns",
+                "not compared: {} that NeuVector derives from custom resources, namespaces, \
+                 Services, federation or learned behavior",
                 count(own, "key")
             )
         }));
@@ -144,13 +144,16 @@ impl Whole<'_> {
                             report.details.insert("imports".to_owned(), attempt.into());
                             return Ok(report);
                         }
-                        format!("a second export differed in {}", count(unequal as u64, "key"))
+                        format!(
+                            "the verification export differed in {}",
+                            count(unequal as u64, "key")
+                        )
                     }
                     _ if is_last => return Err(shut_out(&notes)),
-                    _ => "no key of the point got in afterwards".to_owned(),
+                    _ => "no API key from the backup was accepted afterward".to_owned(),
                 },
             };
-            notes.push(format!("import {attempt} was repeated: {why}"));
+            notes.push(format!("import {attempt} was retried: {why}"));
             attempt += 1;
         }
     }
@@ -171,7 +174,7 @@ impl Whole<'_> {
         entrance.leave().await;
         match ending? {
             Ending::Failed(why) => {
-                Err(refusal(Code::Partial, why, "restart its controllers one by one"))
+                Err(refusal(Code::Partial, why, "restart the controllers one at a time"))
             }
             Ending::Done | Ending::Unknown => Ok(()),
         }
@@ -193,7 +196,11 @@ impl Whole<'_> {
             (Found::State(_), Some(keys)) => self.reach.add_keys(keys).await?,
             (Found::State(_), None) => {}
             _ if self.reach.settle(keys.as_ref(), run).await? => {
-                notes.push("all controller pods were replaced before the import, and their webhooks answer".to_owned());
+                notes.push(
+                    "all controller pods were replaced before the import, and their webhooks are \
+                 reachable"
+                        .to_owned(),
+                );
             }
             _ => {}
         }
@@ -217,7 +224,9 @@ impl Whole<'_> {
             if !newer.is_empty()
                 && let Err(error) = self.have_resources_read().await
             {
-                notes.push(format!("NeuVector may not know the newer custom resources before its next start: {error}"));
+                notes.push(format!(
+                    "NeuVector may not load the newer custom resources until it restarts: {error}"
+                ));
             }
             objects.extend(newer);
         }
@@ -230,11 +239,11 @@ impl Whole<'_> {
 
 fn shut_out(notes: &[String]) -> RestoreError {
     let words = format!(
-        "the import failed half way, and nobody gets into the controllers any more ({})",
+        "the import failed partway, and the controllers now reject all credentials ({})",
         notes.join("; ")
     );
-    let remedy = "delete all controller pods at once, so that they come back empty or from their volume; then give the \
-                  command again";
+    let remedy = "delete all controller pods at once so that they restart empty or from their volume, then \
+     retry";
     refusal(Code::Partial, words, remedy)
 }
 
@@ -321,7 +330,9 @@ impl Part for Whole<'_> {
                 report.compared += 1;
                 if !live.union(keys).is_ok_and(|both| both == live) {
                     let line = lines::of_secret(Action::Create, "");
-                    report.items.push(line.ended(Outcome::NotEqual, "it lacks keys of the point"));
+                    report
+                        .items
+                        .push(line.ended(Outcome::NotEqual, "missing keys from the backup"));
                 }
             }
             Ok(report)

@@ -117,7 +117,7 @@ pub(super) fn decide(
         (_, Some(_)) if secret.kv_version == 1 => {
             return only(
                 Action::Refused,
-                "its engine keeps no versions: leave --secret-version out",
+                "KV version 1 does not keep versions; omit --secret-version",
             );
         }
         (Some(wanted), Some(_)) if wanted.data.is_some() => wanted,
@@ -125,22 +125,23 @@ pub(super) fn decide(
             let has = secret.versions_text();
             return only(
                 Action::Refused,
-                &format!("the point has no value of version {number}, it has {has}"),
+                &format!("the backup has no data for version {number} (versions: {has})"),
             );
         }
         (Some(wanted), None) if wanted.state == State::There => wanted,
         (None, None) if has_metadata && live.current == 0 && live.keeping.is_none() => {
             return Decision {
                 writes: vec![Write::Metadata],
-                ..only(Action::Create, "not there; metadata alone")
+                ..only(Action::Create, "missing; only metadata is restored")
             };
         }
-        (None, None) => return left_out("it has no versions"),
+        (None, None) => return left_out("the secret has no versions"),
         (Some(wanted), None) => {
             let last = secret.versions.iter().rev().find(|version| version.data.is_some());
-            let way = last.map(|last| format!("; --secret-version {} brings it back", last.number));
+            let way =
+                last.map(|last| format!("; pass --secret-version {} to restore it", last.number));
             return left_out(&format!(
-                "it was {} by then{}",
+                "already {} when the backup was taken{}",
                 wanted.state.as_str(),
                 way.unwrap_or_default()
             ));
@@ -154,14 +155,14 @@ pub(super) fn decide(
     }
     writes.extend(other_metadata.first().map(|_| Write::Metadata));
     let mut decision = match (&live.data, live.current) {
-        _ if writes.is_empty() => only(Action::Unchanged, "as in the point"),
+        _ if writes.is_empty() => only(Action::Unchanged, "matches the backup"),
         (None, 0) if has_metadata && secret.current <= REPLAYED_MAX => {
             writes = replay(secret);
             let oldest = secret.versions.iter().find(|of| of.data.is_some()).map(|of| of.number);
-            Decision { oldest, ..only(Action::Create, "not there; with its versions") }
+            Decision { oldest, ..only(Action::Create, "missing; restored with its versions") }
         }
-        (None, 0) => only(Action::Create, "not there"),
-        (None, _) => only(Action::Create, "its newest version is deleted"),
+        (None, 0) => only(Action::Create, "missing"),
+        (None, _) => only(Action::Create, "the latest version is deleted"),
         (Some(_), _) => {
             let (mut decision, [now, wanted]) =
                 (only(Line::by_policy(policy), "differs"), live.beside(data));

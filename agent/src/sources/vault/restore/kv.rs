@@ -112,9 +112,9 @@ impl Kv {
             let all = self.get(&format!("{namespace}sys/mounts")).await?.json::<Data<Value>>();
             return Ok(match all {
                 Ok(all) if all.data[format!("{own}/")].is_null() => Found::Nothing,
-                Ok(_) => Found::Unfit(format!("the token has no rights in {whole}")),
+                Ok(_) => Found::Unfit(format!("the token has no permissions on {whole}")),
                 Err(_) => Found::Unfit(format!(
-                    "{whole} is not mounted, or the token has no rights there"
+                    "{whole} is not mounted, or the token has no permissions on it"
                 )),
             });
         }
@@ -123,7 +123,7 @@ impl Kv {
         let engine = data["type"].as_str().unwrap_or("?");
         Ok(match ["kv", "generic"].contains(&engine) && whole.starts_with(&path) {
             true => Found::Engine { path, is_versioned: data["options"]["version"] == "2" },
-            false => Found::Unfit(format!("{path} is a mount of {engine} now")),
+            false => Found::Unfit(format!("{path} is now a mount of type {engine}")),
         })
     }
 

@@ -66,7 +66,7 @@ async fn advance(
                 json!({"leader_api_addr": leader, "leader_ca_cert": node.server.endpoint.ca});
             node.server.post("sys/storage/raft/join", None, &join).await?.ok()?;
         }
-        return not("has not joined the others");
+        return not("has not joined the Raft cluster");
     }
     if sealed {
         let mut refused = None;
@@ -80,7 +80,7 @@ async fn advance(
             }
         }
         return match refused.filter(|_| given.is_none()) {
-            Some(error) => not(&format!("stays sealed: {error}")),
+            Some(error) => not(&format!("is still sealed: {error}")),
             None => not("is sealed"),
         };
     }
@@ -117,11 +117,12 @@ pub(super) async fn follow(
         }
         if began.elapsed() > patience {
             let words = format!(
-                "after {} s not all nodes serve: {}",
+                "timed out after {} s waiting for all nodes to be ready: {}",
                 patience.as_secs(),
                 missing.join("; ")
             );
-            let remedy = "see their logs, then give the same command again; docs/operations/vault-lost.md has the causes";
+            let remedy = "check the Vault logs, then run the same command again. See \
+             docs/operations/vault-lost.md for common causes";
             return Err(refusal(Code::Unavailable, words, remedy));
         }
         tokio::time::sleep(PAUSE).await;

@@ -67,21 +67,23 @@ pub(super) fn require_seal(nodes: &[Node], past: &Outline) -> Result<(), Restore
     for Node { server, standing } in nodes {
         let (address, storage, seal) = (server.address(), &standing.storage_type, &standing.seal);
         if !["raft", ""].contains(&storage.as_str()) {
-            let words =
-                format!("{address} keeps its data in {storage}, and only Raft takes a snapshot");
+            let words = format!(
+                "{address} uses {storage} storage, but a snapshot can only be restored to Raft \
+                 storage"
+            );
             return Err(refusal(
                 Code::InvalidArgument,
                 words,
-                "choose secrets with --include, or another Vault",
+                "restore individual secrets with --include, or restore to a Vault that uses Raft",
             ));
         }
         if standing.is_shamir() != past.seal.is_shamir() {
             let words =
-                format!("{address} has a {seal} seal, and the snapshot is opened by {}", past.seal);
+                format!("{address} has a {seal} seal, but the snapshot requires {}", past.seal);
             return Err(refusal(
                 Code::WrongKey,
                 words,
-                "give its servers the `seal` block that the snapshot's had",
+                "configure the servers with the `seal` stanza of the Vault that was backed up",
             ));
         }
     }
@@ -95,15 +97,19 @@ pub(super) async fn look(
 ) -> Result<Serving, RestoreError> {
     let open = || nodes.iter().filter(|node| node.standing.initialized && !node.standing.sealed);
     let Some(first) = open().next() else {
-        return Err(Miss::NotReady("all its nodes are sealed".to_owned()).into());
+        return Err(Miss::NotReady("all Vault nodes are sealed".to_owned()).into());
     };
     if let Some(other) = open().find(|node| node.standing.cluster_id != first.standing.cluster_id) {
         let words = format!(
-            "{} and {} are different Vaults",
+            "{} and {} belong to different Vault clusters",
             first.server.address(),
             other.server.address()
         );
-        return Err(refusal(Code::InvalidArgument, words, "name the nodes of one"));
+        return Err(refusal(
+            Code::InvalidArgument,
+            words,
+            "pass only the addresses of one Vault cluster",
+        ));
     }
     let is_known =
         is_same(&first.standing, past.cluster_id(), past.outline.cluster_name.as_deref());
@@ -126,14 +132,14 @@ pub(super) async fn look(
         && (seal.shares, seal.threshold) != (first.standing.shares, first.standing.threshold)
     {
         let words = format!(
-            "it was initialised with {} of {} unseal keys, and the snapshot wants {seal}: it would seal itself and refuse \
-             them",
+            "Vault was initialized with {} of {} unseal keys, but the snapshot requires {seal}: \
+             Vault would seal itself and reject the snapshot's keys",
             first.standing.threshold, first.standing.shares
         );
         return Err(refusal(
             Code::Conflict,
             words,
-            "empty its storage and start it again: the restore initialises it",
+            "empty Vault's storage and restart it; the restore then initializes it",
         ));
     }
     let paths = [(SNAPSHOT, may_update[0] && !changes_keys), (FORCE, may_update[1])];
@@ -148,12 +154,12 @@ pub(super) async fn look(
 
 fn too_weak(path: &str) -> RestoreError {
     let words = format!(
-        "no token at hand may `read` {SNAPSHOT} and `update` {path} there: nothing was changed"
+        "no available token has `read` on {SNAPSHOT} and `update` on {path}; nothing was changed"
     );
     refusal(
         Code::PermissionDenied,
         words,
-        "give one by VAULT_TOKEN or --vault-token-file; docs/vault.md has its policy",
+        "set VAULT_TOKEN or pass --vault-token-file; see docs/vault.md for the required policy",
     )
 }
 
@@ -200,7 +206,7 @@ pub(super) fn check_size(
 ) -> Result<Option<String>, RestoreError> {
     let seconds = limit.unwrap_or(READ_TIMEOUT).as_secs();
     let words = format!(
-        "{} have to arrive within the listener's http_read_timeout of {seconds} s",
+        "the snapshot ({}) must be uploaded within the listener's http_read_timeout of {seconds} s",
         ByteCount::new(bytes)
     );
     match RATES.map(|rate| bytes > rate.saturating_mul(seconds)) {
@@ -209,7 +215,8 @@ pub(super) fn check_size(
     }
 }
 
-pub(super) const RAISE: &str = "raise http_read_timeout in the listener of each node and start them again, or restore from nearer by";
+pub(super) const RAISE: &str = "increase http_read_timeout in each node's listener and restart the nodes, or restore from a \
+ machine with a faster connection to Vault";
 
 #[cfg(test)]
 mod tests {

@@ -20,11 +20,7 @@ pub(super) struct Private {
 fn failed(path: &Path) -> impl Fn(io::Error) -> RestoreError {
     move |error| {
         let words = format!("cannot write {}: {error}", shown::path(path));
-        refusal(
-            Code::LocalIo,
-            words,
-            "name a place where this user may write: --safety-dir, --keys-to",
-        )
+        refusal(Code::LocalIo, words, "pass a writable path with --safety-dir or --keys-to")
     }
 }
 

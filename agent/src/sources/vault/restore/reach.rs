@@ -31,7 +31,8 @@ pub(super) struct Reach {
 }
 
 pub(super) fn of_cluster(failure: &ApiFailure) -> RestoreError {
-    let remedy = "give --kubeconfig for the cluster of the AppBinding, or reach Vault without it: --vault-address";
+    let remedy = "pass --kubeconfig for the cluster that has the AppBinding, or connect to Vault directly \
+     with --vault-address";
     refusal(failure.code(), failure, remedy)
 }
 
@@ -65,7 +66,7 @@ impl Reach {
             of_unsealer = cluster.keys_now().await.map_err(|failure| of_cluster(&failure))?;
             of_binding = cluster.token().await.ok();
         }
-        let mut keys = of_point.keys("the point");
+        let mut keys = of_point.keys("the backup");
         let past = [keys.root_token.clone(), share.token().await?].into_iter().flatten().collect();
         let root_of = |keys: Option<&Keys>| keys?.root_token.clone();
         let live = [
@@ -95,10 +96,14 @@ impl Reach {
             return Ok(is_same);
         }
         let words = format!(
-            "{} is another Vault than the point's: nothing was changed",
+            "{} is not the Vault that was backed up; nothing was changed",
             plain(node.address())
         );
-        Err(refusal(Code::WrongCluster, words, "if that is meant, say --into-other-vault"))
+        Err(refusal(
+            Code::WrongCluster,
+            words,
+            "to restore into this Vault anyway, pass --into-other-vault",
+        ))
     }
 
     pub(super) fn given_token(&self) -> Option<&Token> {
@@ -110,8 +115,10 @@ impl Reach {
         let Some(token) = self.given_token() else { return Ok(()) };
         match server.get("auth/token/lookup-self", Some(token)).await?.ok() {
             Err(error) if error.is_forbidden() && error.to_string().contains("invalid token") => {
-                let words = "Vault does not know the token of VAULT_TOKEN or --vault-token-file: nothing was changed";
-                let remedy = "give another one, or none: then the root token beside the unseal keys is taken";
+                let words = "Vault does not recognize the token from VAULT_TOKEN or --vault-token-file; \
+                 nothing was changed";
+                let remedy = "use a different token, or omit it to use the root token stored with the unseal \
+                 keys";
                 Err(refusal(Code::PermissionDenied, words, remedy))
             }
             _ => Ok(()),

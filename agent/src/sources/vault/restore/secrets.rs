@@ -59,12 +59,12 @@ async fn choose(share: &Share<'_>, reach: &Reach) -> Result<Chosen, RestoreError
     let opened = blocking(move || outline.open(&keys)).await.map_err(|error| {
         let remedy = match error.code() {
             Code::KeyMissing | Code::WrongKey if share.origin.generation.is_some() => {
-                "single secrets come out of a snapshot with its unseal keys only: give them with --vault-keys, or \
-                 restore the whole state into a spare Vault"
+                "restoring individual secrets requires the snapshot's unseal keys. Pass them \
+                 with --vault-keys, or restore the full snapshot into a spare Vault"
             }
             _ => error.remedy(),
         };
-        refusal(error.code(), format!("the point's snapshot does not open: {error}"), remedy)
+        refusal(error.code(), format!("cannot decrypt the backup's snapshot: {error}"), remedy)
     })?;
     let is_chosen = share.chooser();
     let paths = opened.catalog.secrets.keys().filter(|path| is_chosen(path.as_bytes()));
@@ -90,8 +90,8 @@ pub(super) async fn plan<'p>(
         Some(bytes) => serde_json::from_slice(&bytes).map_err(|_| {
             refusal(
                 Code::UnsupportedVersion,
-                "its secrets have another form",
-                "use a newer strongroom",
+                "the saved Vault secrets have an unsupported format",
+                "upgrade strongroom",
             )
         })?,
         None => choose(&share, &reach).await?,
@@ -118,7 +118,7 @@ pub(super) async fn plan<'p>(
             found.insert(path.to_owned(), kv.find(mount).await?);
         } else if mount.kv_version.is_none() && is_chosen(path.as_bytes()) {
             let reason =
-                format!("what {} holds comes back with the whole state only", mount.engine);
+                format!("{} data can only be restored with the full snapshot", mount.engine);
             let line = Line::new(path, "mount", Action::Skip, &reason);
             lines.push((Line { left_out: Some(LeftOut::Unnamed), ..line }, None));
         }
@@ -135,7 +135,7 @@ pub(super) async fn plan<'p>(
             Some(Found::Engine { .. }) => match kv.read(&place).await {
                 Ok(now) => live = now,
                 Err(error) if error.is_forbidden() => {
-                    unfit = Some("the token may not read it".to_owned())
+                    unfit = Some("the token lacks read permission".to_owned())
                 }
                 Err(error) => return Err(error),
             },
@@ -181,11 +181,11 @@ async fn token(
             return Ok(token.clone());
         }
     }
-    let remedy =
-        "give one that may read and write these secrets: VAULT_TOKEN, or --vault-token-file";
+    let remedy = "set VAULT_TOKEN or pass --vault-token-file, using a token that can read and write \
+         these secrets";
     Err(refusal(
         Code::PermissionDenied,
-        "there is no token, nor a root token that this Vault knows",
+        "no token was provided, and no root token for this Vault is available",
         remedy,
     ))
 }
@@ -202,7 +202,7 @@ impl Secrets<'_> {
         let One { secret, place, live, decision, .. } = one;
         let said = |error: ServerError| match &error {
             ServerError::Refused { words, .. } if words.contains("check-and-set") => {
-                "somebody wrote it since the plan was made; that stays".to_owned()
+                "modified after the restore was planned; not overwritten".to_owned()
             }
             _ => error.to_string(),
         };
@@ -210,7 +210,7 @@ impl Secrets<'_> {
         if !place.is_versioned
             && !self.kv.read(place).await.map_err(said)?.has(live.data.as_deref())
         {
-            return Err("somebody wrote it since the plan was made; that stays".to_owned());
+            return Err("modified after the restore was planned; not overwritten".to_owned());
         }
         for write in &decision.writes {
             self.kv.write(place, secret, write).await.map_err(said)?;
@@ -243,11 +243,12 @@ impl Secrets<'_> {
         let other = if decision.has_metadata { now.other_metadata(secret) } else { Vec::new() };
         Ok(match decision.oldest {
             _ if !now.has(secret.version(self.version).and_then(|of| of.data.as_deref())) => {
-                Some("its value is another".to_owned())
+                Some("the value differs from the backup".to_owned())
             }
-            _ if !other.is_empty() => Some(format!("it has other {}", other.join(" and "))),
+            _ if !other.is_empty() => Some(format!("different {}", other.join(" and "))),
             Some(oldest) if !self.kv.knows(place, oldest).await? => Some(format!(
-                "its newest version is back, and version {oldest} is not: its engine keeps fewer"
+                "the latest version was restored, but version {oldest} was not, because the \
+                 secrets engine keeps fewer versions"
             )),
             Some(_) | None => None,
         })

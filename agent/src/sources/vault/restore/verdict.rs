@@ -23,7 +23,7 @@ pub(super) fn compare(past: &Seen, now: &Seen) -> Option<Verdict> {
     for (path, record) in records::all(past) {
         verdict.compared += 1;
         match there.remove(path) {
-            None => verdict.differing.push((path.to_owned(), "only in the point")),
+            None => verdict.differing.push((path.to_owned(), "only in the backup")),
             Some(other) if other.mark == record.mark => {}
             Some(_) if past.secrets.contains_key(path) || is_kv(path) => {
                 verdict.differing.push((path.to_owned(), "differs"))
@@ -33,7 +33,7 @@ pub(super) fn compare(past: &Seen, now: &Seen) -> Option<Verdict> {
     }
     // A newer Vault mounts things of its own.
     let more = there.into_keys().filter(|path| now.secrets.contains_key(*path));
-    verdict.differing.extend(more.map(|path| (path.to_owned(), "not in the point")));
+    verdict.differing.extend(more.map(|path| (path.to_owned(), "not in the backup")));
     verdict.differing.sort();
     Some(verdict)
 }

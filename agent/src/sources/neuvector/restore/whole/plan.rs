@@ -34,7 +34,7 @@ pub(in super::super) async fn plan<'p>(
         door => {
             let (live, doubt) = reach.export_by(door, &past.backup.export).await?;
             warnings.extend(
-                doubt.words().map(|why| format!("the safety export may not have all: {why}")),
+                doubt.words().map(|why| format!("the safety export may be incomplete: {why}")),
             );
             judge(&past, &reach, live, &doubt)?
         }
@@ -43,29 +43,36 @@ pub(in super::super) async fn plan<'p>(
     if let Some(keys) = &past.backup.secret {
         let live = live_secret.as_ref().map(|live| &live.secret);
         lines.push(match (live.map(|live| live.union(keys).map(|both| both == *live)), &found) {
-            (None, _) => lines::of_secret(Action::Create, "not there"),
-            (Some(Ok(true)), _) => lines::of_secret(Action::Unchanged, "it has the point's keys"),
+            (None, _) => lines::of_secret(Action::Create, "missing"),
+            (Some(Ok(true)), _) => {
+                lines::of_secret(Action::Unchanged, "already has the backup's keys")
+            }
             (Some(Ok(false)), _) => {
-                lines::of_secret(Action::Create, "the point's keys beside its own")
+                lines::of_secret(Action::Create, "the backup's keys are added to the existing keys")
             }
             (Some(Err(number)), Found::State(_)) => return Err(clash(number)),
             (Some(Err(_)), _) => {
-                lines::of_secret(Action::Overwrite, "if its controllers are empty")
+                lines::of_secret(Action::Overwrite, "only if the controllers have no configuration")
             }
         });
         if matches!(found, Found::Unseen | Found::Empty(_))
             && were_faster(&pods, live_secret.as_ref(), keys)
         {
-            warnings.push("the controllers started before the point's Secret was there: all their pods are replaced at once".to_owned());
+            warnings.push(
+                "the controllers started before the backup's store Secret was in place, so all \
+             controller pods will be replaced at once"
+                    .to_owned(),
+            );
         }
     }
     let keys = of_keys(&past, &found);
     if keys.iter().any(|line| line.action == Action::Skip) {
-        let words = "a whole import leaves nothing as it is: --on-conflict skip is for a part, or for empty controllers";
+        let words = "a full import cannot skip existing keys: --on-conflict skip applies only to a partial \
+         restore or to empty controllers";
         return Err(refusal(
             Code::InvalidArgument,
             words,
-            "--include '**' restores all that is missing, and removes nothing",
+            "pass --include '**' to restore all missing keys without removing any",
         ));
     }
     if keys.iter().any(|line| line.action != Action::Unchanged) {
@@ -73,7 +80,12 @@ pub(in super::super) async fn plan<'p>(
     }
     lines.extend(keys);
     if matches!(found, Found::State(_)) && !reach.have_webhooks(&pods).await {
-        warnings.push("the controllers' ports 20443 and 30443 do not answer from here: if that is so within the cluster, admission control is down, and stays so".to_owned());
+        warnings.push(
+            "controller ports 20443 and 30443 are unreachable from here. If they are also \
+         unreachable inside the cluster, admission control is down, and this restore will not \
+         fix it"
+                .to_owned(),
+        );
     }
     let lacks_resources = reach.target.restorer == Restorer::Person
         && !reach.cluster.api.has_objects_of(GROUP).await?;
@@ -99,10 +111,11 @@ pub(in super::super) async fn plan<'p>(
 /// An import purges what its file lacks, and keeps a field that does not open as if it were the password.
 async fn require_whole(past: &Past<'_>) -> Result<(), RestoreError> {
     let verdict = past.verdict(&past.backup.export).await;
-    let remedy = "`strongroom backup list` shows which points are proved; --include restores a part of this one";
+    let remedy = "choose a complete backup from `strongroom backup list`, or restore part of this one with \
+     --include";
     if !verdict.lacking.is_empty() {
         let words = format!(
-            "the point lacks all of {}: an import would purge that",
+            "the backup has no keys for {}, so an import would delete the live ones",
             verdict.lacking.join(", ")
         );
         return Err(refusal(Code::Partial, words, remedy));
@@ -110,7 +123,7 @@ async fn require_whole(past: &Past<'_>) -> Result<(), RestoreError> {
     match verdict.shut().find(|(_, shut)| *shut != Shut::OtherBuild) {
         Some((field, shut)) => {
             let words = format!(
-                "the field {} of {} in the point is of no use: {shut}",
+                "field {} of {} in the backup is unusable: {shut}",
                 field.pointer, field.key
             );
             Err(refusal(Code::Damaged, words, remedy))
@@ -136,12 +149,19 @@ fn way_in(past: &Past<'_>, reach: &Reach<'_>) -> Result<Option<String>, RestoreE
         return Ok(None);
     }
     match all.contains(&Standing::Lesser) {
-        true => Ok(Some("no admin's API key of the point is at hand: an import that fails half way may shut this restore out".to_owned())),
+        true => Ok(Some(
+            "no admin API key from the backup is available, so an import that fails partway may \
+         lock this restore out"
+                .to_owned(),
+        )),
         false => Err(refusal(
             Code::KeyMissing,
-            "the import replaces all users and API keys, and none that is at hand is in the point and still valid: nobody could judge it",
-            "give a key that the point has by --neuvector-key-file, or the password that `admin` had then by \
-             --neuvector-password-file; or restore through the controllers' volume (docs/operations/neuvector-lost.md)",
+            "the import replaces all users and API keys, and no available credential is both in \
+             the backup and still valid, so the result could not be verified",
+            "pass an API key that is in the backup with --neuvector-key-file, or the `admin` \
+             password from the time of the backup with --neuvector-password-file. \
+             Alternatively, restore through the controllers' persistent volume (see \
+             docs/operations/neuvector-lost.md)",
         )),
     }
 }
@@ -157,14 +177,14 @@ pub(super) fn judge(
     let [is, was] = [&live, wanted].map(|export| export.header.exported_from_role.as_str());
     if is != was && !is.is_empty() {
         let words = format!(
-            "the controllers are {}, and the point is of {}: NeuVector does not import that",
+            "the target is {}, but the backup is from {}: NeuVector rejects this import",
             role(is),
             role(was)
         );
         return Err(refusal(
             Code::Conflict,
             words,
-            "leave the federation first, or restore a part with --include",
+            "leave the federation first, or run a partial restore with --include",
         ));
     }
     // Whoever made a key to restore by has made nothing that they would miss.
@@ -195,24 +215,28 @@ pub(super) fn judge(
 
 fn role(word: &str) -> &'static str {
     match word {
-        "master" => "the primary of a federation",
+        "master" => "a primary cluster",
         "joint" => "a managed cluster",
-        _ => "a cluster that stands alone",
+        _ => "a standalone cluster",
     }
 }
 
 /// Controllers that were taken for empty are not. `was_new`: a first login may have been made to see that.
 pub(super) fn not_empty(was_new: bool) -> RestoreError {
-    let mut words = "the controllers have a configuration, or could not be seen to have none: nothing was imported".to_owned();
+    let mut words =
+        "the controllers have a configuration, or could not be confirmed to be empty; nothing was \
+     imported"
+            .to_owned();
     if was_new {
         words += &format!(
-            ". If `admin` had the bootstrap password, that has `{AFTER_BOOTSTRAP}` at its end now"
+            ". If `admin` had the bootstrap password, the password now ends in `{AFTER_BOOTSTRAP}`"
         );
     }
     refusal(
         Code::Conflict,
         words,
-        "give the command again to see what differs; --on-conflict overwrite replaces it",
+        "run the command again to see the differences, or pass --on-conflict overwrite to \
+         replace the configuration",
     )
 }
 
@@ -231,12 +255,12 @@ fn of_keys(past: &Past<'_>, found: &Found) -> Vec<Line> {
     let line =
         |key: &String| lines::of_key(key, wanted, &side.likeness(key, &mut opener), in_the_way);
     let purged = |key: &String| {
-        Line::new(&endpoint::path_of(key), "key", in_the_way, "the point lacks it: it is removed")
+        Line::new(&endpoint::path_of(key), "key", in_the_way, "not in the backup; will be removed")
     };
     let mut lines: Vec<Line> =
         wanted.pairs.keys().map(line).chain(side.surplus().map(purged)).collect();
     if lines.iter().any(|line| line.action != Action::Unchanged) {
-        let reason = "learned since: it is removed, and its groups stay in their mode";
+        let reason = "learned after the backup; will be removed, and its groups keep their mode";
         lines.extend(
             side.learned_since()
                 .map(|key| Line::new(&endpoint::path_of(key), "key", in_the_way, reason)),
@@ -250,25 +274,28 @@ fn of_import(wanted: &Export, found: &Found) -> Vec<String> {
         Found::State(live) => live.header.exported_from_role.is_empty(),
         Found::Away | Found::Unseen | Found::Empty(_) => true,
     };
-    let by_volume =
-        "a restore through the controllers' volume keeps that (docs/operations/neuvector-lost.md)";
+    let by_volume = "to keep the federation, restore through the controllers' persistent volume (see \
+         docs/operations/neuvector-lost.md)";
     let federation = match &*wanted.header.exported_from_role {
         "master" if stands_alone => {
-            Some(format!("it becomes a primary without managed clusters; {by_volume}"))
+            Some(format!("the cluster becomes a primary without managed clusters; {by_volume}"))
         }
         "joint" if stands_alone => {
-            Some(format!("it comes back outside of its federation; {by_volume}"))
+            Some(format!("the cluster is restored outside its federation; {by_volume}"))
         }
         _ => None,
     };
     let users = match (wanted.header.has("user"), found) {
-        (true, _) => Some("users, passwords and API keys become those of the point".to_owned()),
+        (true, _) => {
+            Some("users, passwords and API keys are replaced with those in the backup".to_owned())
+        }
         (false, Found::Unseen | Found::Away) => Some(format!(
-            "the point has no users: `admin` gets the bootstrap password with `{AFTER_BOOTSTRAP}` at its end"
+            "the backup has no users, so the `admin` password becomes the bootstrap password \
+             followed by `{AFTER_BOOTSTRAP}`"
         )),
         (false, _) => None,
     };
     let logged_out = matches!(found, Found::State(_))
-        .then(|| "the import logs everybody out of NeuVector's console".to_owned());
+        .then(|| "the import logs all users out of the NeuVector console".to_owned());
     [logged_out, users, federation].into_iter().flatten().collect()
 }

@@ -19,10 +19,11 @@ pub(in super::super) async fn plan<'p>(
     share: Share<'p>,
 ) -> Result<State<'p>, RestoreError> {
     if share.origin.folder.is_some() {
-        let remedy = "stop Vault and restore with --to-consul; or choose secrets with --include";
+        let remedy =
+            "stop Vault and restore with --to-consul, or restore individual secrets with --include";
         return Err(refusal(
             Code::InvalidArgument,
-            "this Vault's state is a part of its Consul's",
+            "this Vault stores its data in Consul, so its state is part of the Consul snapshot",
             remedy,
         ));
     }
@@ -91,9 +92,11 @@ async fn answering(vault: &Vault, reach: &Reach) -> Result<Vec<Node>, RestoreErr
         }
     }
     match silent.filter(|_| nodes.is_empty()) {
-        Some(error) => {
-            Err(refusal(error.code(), error, "start its nodes, and name each with --vault-address"))
-        }
+        Some(error) => Err(refusal(
+            error.code(),
+            error,
+            "start the Vault nodes, and pass each address with --vault-address",
+        )),
         None => Ok(nodes),
     }
 }
@@ -106,32 +109,34 @@ impl State<'_> {
             if let Start::Serving(serving) = &self.start { Some(&**serving) } else { None };
         let changes_keys = serving.map_or(outline.seal.is_shamir(), |serving| serving.changes_keys);
         if changes_keys && let Err(error) = outline.fitting(&self.reach.keys) {
-            let words = format!("nothing at hand would unseal the point's state: {error}");
+            let words = format!("no available keys can unseal the backup's snapshot: {error}");
             return Err(refusal(
                 error.code(),
                 words,
-                "give its unseal keys with --vault-keys, or take a proved point",
+                "pass the unseal keys with --vault-keys, or choose a complete backup",
             ));
         }
         let place = self.reach.cluster.as_ref().and_then(|cluster| cluster.keys_place());
         self.secret = place.filter(|_| self.past.opened.is_some()).map(|place| {
             let (action, reason) = match &self.reach.of_unsealer {
-                None => (Action::Create, "it has no unseal keys"),
+                None => (Action::Create, "has no unseal keys"),
                 Some(keys) if outline.fitting(keys).is_ok() => {
-                    (Action::Unchanged, "its unseal keys open the state")
+                    (Action::Unchanged, "its unseal keys match the snapshot")
                 }
-                Some(_) => (Line::by_policy(policy), "it has other unseal keys than the state"),
+                Some(_) => (Line::by_policy(policy), "its unseal keys do not match the snapshot"),
             };
             Line { is_companion: true, ..Line::new(&place, "keys", action, reason) }
         });
         let is_quiet = serving.is_some_and(|serving| serving.changes_keys && serving.is_same);
         if is_quiet && self.secret.is_none() && self.vault.keys_to.is_none() {
             let words = format!(
-                "the point has other unseal keys than this Vault, those of generation {}. It would go on serving, and \
-                 at its next restart open with those alone: nothing was changed",
+                "the backup uses different unseal keys (generation {}) than this Vault. After a \
+                 restore, Vault would keep running, but would require those keys at its next \
+                 restart; nothing was changed",
                 outline.short_generation()
             );
-            let remedy = "say where they go: into a new file by --keys-to, or to an unsealer by --app-binding";
+            let remedy = "choose where to save the backup's unseal keys: in a new file with --keys-to, or in \
+             the unsealer's Secret with --app-binding";
             return Err(refusal(Code::KeyMissing, words, remedy));
         }
         if let Some(path) = &self.vault.keys_to {
@@ -139,27 +144,31 @@ impl State<'_> {
                 path.exists() && InputLimit::SECRETS.read(path).ok() != Some(self.keys.bytes());
             if is_other || self.past.opened.is_none() {
                 let what = if is_other {
-                    "is there already"
+                    "already exists"
                 } else {
-                    "would be empty: no unseal keys are at hand"
+                    "would be empty, because no unseal keys are available"
                 };
                 let words = format!("--keys-to: {} {what}", shown::path(path));
-                return Err(refusal(Code::AlreadyExists, words, "name a new file, or none"));
+                return Err(refusal(
+                    Code::AlreadyExists,
+                    words,
+                    "pass a path that does not exist, or omit --keys-to",
+                ));
             }
         }
         let (action, reason) = match (&self.start, serving) {
-            (Start::Fresh, _) => (Action::Create, "no node is initialised"),
+            (Start::Fresh, _) => (Action::Create, "no node is initialized"),
             (Start::Begun(_), _) => {
-                (Action::Create, "an earlier restore initialised it, and did not end")
+                (Action::Create, "initialized by an earlier restore that did not finish")
             }
             (_, None) => (
                 Line::by_policy(policy),
-                "it is sealed, and is unsealed first to keep what it holds",
+                "Vault is sealed, and will be unsealed first to save its current data",
             ),
             (_, Some(Serving { is_same: false, .. })) => {
-                (Line::by_policy(policy), "it is another Vault, with a state of its own")
+                (Line::by_policy(policy), "a different Vault with existing data")
             }
-            (_, Some(_)) => (Line::by_policy(policy), "it has a state of its own"),
+            (_, Some(_)) => (Line::by_policy(policy), "Vault has existing data"),
         };
         let is_held_back = self.secret.as_ref().is_some_and(|secret| secret.action == Action::Skip);
         self.line = Line::new(

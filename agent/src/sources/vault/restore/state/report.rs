@@ -21,7 +21,9 @@ impl State<'_> {
             report.compared += 1;
             report.items.push(match cluster.keys_now().await {
                 Ok(Some(keys)) if self.past.outline.fitting(&keys).is_ok() => secret.as_planned(),
-                Ok(_) => secret.ended(Outcome::NotEqual, "its unseal keys do not open the state"),
+                Ok(_) => {
+                    secret.ended(Outcome::NotEqual, "its unseal keys do not match the snapshot")
+                }
                 Err(failure) => secret.ended(Outcome::NotCompared, failure),
             });
         }
@@ -31,14 +33,14 @@ impl State<'_> {
         }
         let outline = &self.past.outline;
         let keys = match &self.vault.keys_to {
-            Some(path) => format!("they are in {}", shown::path(path)),
-            None if self.secret.is_some() => "the unsealer has them".to_owned(),
-            None => format!("`restore --to DIR --include {KEYS}` gives those of the point"),
+            Some(path) => format!("the keys are in {}", shown::path(path)),
+            None if self.secret.is_some() => "the unsealer has the keys".to_owned(),
+            None => format!("to get the keys, run `strongroom restore --to DIR --include {KEYS}`"),
         };
         let serve = count(self.nodes.len() as u64, "node");
         report.notes.push(match outline.seal.is_shamir() {
             true => format!(
-                "{serve} serving; it opens with {} of generation {}: {keys}",
+                "{serve} serving; unsealing requires {} of generation {}: {keys}",
                 outline.seal,
                 outline.short_generation()
             ),
@@ -55,7 +57,7 @@ impl State<'_> {
 
     /// Its state now, by any token of the point's.
     async fn state_now(&self) -> Result<Seen, String> {
-        let mut why = "no token is at hand that it knows now".to_owned();
+        let mut why = "the restored Vault accepts none of the available tokens".to_owned();
         for token in self.reach.tokens_after() {
             match preflight::snapshot(&self.reach, token).await {
                 Ok((outline, _)) => {
@@ -72,9 +74,9 @@ impl State<'_> {
         let unequal = |note: &str| self.line.ended(Outcome::NotEqual, note);
         let id = &self.nodes[0].standing.cluster_id;
         if now.outline.generation != self.past.outline.generation {
-            report.items.push(unequal("Vault has other unseal keys than the point"));
+            report.items.push(unequal("Vault's unseal keys differ from the backup's"));
         } else if self.nodes.iter().any(|node| node.standing.cluster_id != *id) {
-            report.items.push(unequal("its nodes are not all of one Vault"));
+            report.items.push(unequal("the nodes belong to different Vault clusters"));
         } else if let Some(verdict) = verdict::compare(&self.past, now) {
             report.compared += verdict.compared;
             report.items.push(self.line.as_planned());
@@ -85,27 +87,33 @@ impl State<'_> {
             }
             if !verdict.moved.is_empty() {
                 let moved = shown::plain(&verdict.moved.join(", "));
-                report
-                    .notes
-                    .push(format!("not compared, for Vault has written there since: {moved}"));
+                report.notes.push(format!(
+                    "not compared, because Vault has written to these mounts since the restore: \
+                     {moved}"
+                ));
                 report.compared -= verdict.moved.len() as u64;
             }
         } else if verdict::is_same_sealed(&self.past, now) {
             report.compared += 1;
             report.items.push(self.line.as_planned());
             report.notes.push(
-                "without keys only the root key and the versioned secrets were compared, sealed"
+                "without unseal keys, only the ciphertexts of the root key and the versioned \
+                 secrets were compared"
                     .to_owned(),
             );
         } else {
-            report.items.push(unequal("its versioned secrets are others than the point's"));
+            report.items.push(unequal("the versioned secrets differ from the backup"));
         }
         let members = now.outline.snapshot().archive.meta.servers().len();
         if members > self.nodes.len() {
             report.notes.push(format!(
-                "of its {members} nodes {} followed: see with `vault status` that the others are unsealed, or name each \
-                 with --vault-address",
-                if self.nodes.len() == 1 { "1 was".to_owned() } else { format!("{} were", self.nodes.len()) }
+                "Vault has {members} nodes, but only {} checked. Run `vault status` to confirm \
+                 that the others are unsealed, or pass each with --vault-address",
+                if self.nodes.len() == 1 {
+                    "1 was".to_owned()
+                } else {
+                    format!("{} were", self.nodes.len())
+                }
             ));
         }
     }

@@ -37,9 +37,9 @@ impl State<'_> {
         let mut before = self.keys_before().unwrap_or_default();
         before.unseal_threshold = seal.threshold;
         nodes::follow(&mut self.nodes, &[&self.keys, &given, &before], OPENING).await.map_err(|error| {
-            let remedy = "give its own unseal keys with --vault-keys; or, if what it holds is lost, empty the storage of \
-                          all its nodes and start them again";
-            refusal(Code::KeyMissing, format!("what it holds cannot be kept: {error}"), remedy)
+            let remedy = "pass this Vault's current unseal keys with --vault-keys. If its data is already \
+             lost, empty the storage of every node and restart the nodes";
+            refusal(Code::KeyMissing, format!("cannot save Vault's current data: {error}"), remedy)
         })?;
         self.start =
             Start::Serving(Box::new(preflight::look(&self.reach, &self.nodes, &self.past).await?));
@@ -54,7 +54,7 @@ impl State<'_> {
     ) -> Result<&'static str, RestoreError> {
         let active = Patience::briefly(async |_| self.reach.nodes.active().await).await?;
         let canary = Canary::write(&active.server, token).await?;
-        let mut sent = Err(ServerError::Config("no path takes it".to_owned()));
+        let mut sent = Err(ServerError::Config("no snapshot endpoint is available".to_owned()));
         for path in paths {
             let request = active.server.request(Method::POST, path, Some(token));
             sent = request
@@ -93,7 +93,7 @@ impl State<'_> {
         if let Some(canary) = canary {
             canary.remove(false).await;
         }
-        let mut words = format!("Vault did not take the snapshot: {error}");
+        let mut words = format!("cannot restore the snapshot to Vault: {error}");
         let is_replaced =
             self.secret.as_ref().is_some_and(|secret| secret.action == Action::Overwrite);
         if let (Some(cluster), Some(before), true) =
@@ -103,16 +103,16 @@ impl State<'_> {
                 && matches!(self.start, Start::Serving(_))
                 && cluster.put_keys(&before).await.is_ok();
             words += if is_back {
-                "; the unsealer has its keys back"
+                "; the unsealer's previous keys were restored"
             } else {
-                "; the unsealer has the point's keys"
+                "; the unsealer now has the backup's keys"
             };
         }
         let is_slow = !is_refused || words.contains("timeout");
         refusal(
             error.code(),
             words,
-            if is_slow { RAISE } else { "see Vault's log, then give the same command again" },
+            if is_slow { RAISE } else { "check the Vault log, then run the same command again" },
         )
     }
 
