@@ -130,7 +130,10 @@ impl CoordinatorFiles<'_> {
         let text = self.config()?;
         // Before anything is promised to anybody: a node that would not start is none.
         coordinator::config::Config::parse(&text, directory).map_err(|problems| {
-            CliError::new(Code::InvalidConfig, format!("the config: {}", problems.join("; ")))
+            CliError::new(
+                Code::InvalidConfig,
+                format!("invalid coordinator config: {}", problems.join("; ")),
+            )
         })?;
         let tls = directory.join(TLS);
         private_file::make_directory(&tls)?;
@@ -188,7 +191,7 @@ impl CoordinatorFiles<'_> {
                 .collect(),
         };
         let own = toml::to_string(&config).map_err(|error| {
-            CliError::new(Code::Internal, format!("the config cannot be put as TOML: {error}"))
+            CliError::new(Code::Internal, format!("cannot serialize the config as TOML: {error}"))
         })?;
         let settings = self.settings.text();
         Ok(if settings.is_empty() { own } else { format!("{own}\n{settings}") })
@@ -206,8 +209,13 @@ pub fn advertised(listen: &str, advertise: Option<&str>) -> Result<String> {
     let flag = if advertise.is_some() { "--advertise" } else { "--listen" };
     split_address(address).map_err(|error| of(flag, error))?;
     if check_advertised(address).is_err() {
-        return Err(CliError::usage(format!("{flag} {address} is nothing others can connect to"))
-            .with_remedy("give --advertise HOST:PORT, as the other coordinators reach this one"));
+        return Err(CliError::usage(format!(
+            "{flag} {address} is not an address that other hosts can connect to"
+        ))
+        .with_remedy(
+            "pass --advertise HOST:PORT with the address at which the other coordinators \
+                 reach this one",
+        ));
     }
     Ok(address.to_owned())
 }

@@ -79,7 +79,7 @@ impl EnrolToken {
         let coordinators: Vec<String> =
             coordinators.iter().take(COORDINATORS_MAX).cloned().collect();
         if let Some(long) = coordinators.iter().find(|address| address.len() > 255) {
-            return Err(CliError::usage(format!("{long:?} is too long for an address")));
+            return Err(CliError::usage(format!("address {long:?} is too long")));
         }
         let mut secret = Zeroizing::new([0; 32]);
         random.fill(&mut secret[..]);
@@ -129,21 +129,25 @@ impl EnrolToken {
         // People copy the whole command that has it.
         let mut words = text.split_whitespace();
         let encoded = words.find_map(|word| word.strip_prefix(PREFIX)).ok_or_else(|| {
-            CliError::usage("this is no enrolment token").with_remedy(format!(
-                "give what `strongroom cluster enroll` or `operator add` printed: {PREFIX}..."
+            CliError::usage("not an enrollment token").with_remedy(format!(
+                "pass the token from `strongroom cluster enroll` or `strongroom operator add`; it \
+                 starts with {PREFIX}"
             ))
         })?;
         let mistyped = || {
-            CliError::usage("the enrolment token is cut short or mistyped")
-                .with_remedy("copy all of it, or have another one made")
+            CliError::usage("the enrollment token is truncated or mistyped")
+                .with_remedy("copy the entire token, or ask an admin for a new one")
         };
         let bytes = URL_SAFE_NO_PAD.decode(encoded).map(Zeroizing::new).map_err(|_| mistyped())?;
         if let Some(newer) = bytes.first().filter(|version| **version != VERSION) {
             return Err(CliError::new(
                 Code::UnsupportedVersion,
-                format!("the token has version {newer}, this program reads {VERSION}"),
+                format!(
+                    "the token has version {newer}, but this release supports only version \
+                     {VERSION}"
+                ),
             )
-            .with_remedy("use the strongroom of the fleet"));
+            .with_remedy("use the same strongroom release as the coordinators"));
         }
         let (content, found) = bytes.split_last_chunk::<4>().ok_or_else(mistyped)?;
         if checksum(content) != *found {

@@ -86,12 +86,13 @@ impl Maker {
         let pinned = pinned.transpose()?;
         let client = operator.connect(context)?;
         let status = listing::brief(&client, false).await?;
-        let fleet = FleetId::from_slice(&status.fleet_id)
-            .map_err(|_| CliError::new(Code::Internal, "the status names no fleet"))?;
+        let fleet = FleetId::from_slice(&status.fleet_id).map_err(|_| {
+            CliError::new(Code::Internal, "the coordinator's status has no fleet ID")
+        })?;
         let said = KeyFingerprint::from_slice(&status.recovery_key_fingerprint).map_err(|_| {
             // It answers from its start on, and knows the fleet a moment later.
-            CliError::new(Code::Unavailable, "the coordinators are still founding the fleet")
-                .with_remedy("ask again in a moment")
+            CliError::new(Code::Unavailable, "the coordinators are still initializing the fleet")
+                .with_remedy("retry in a few seconds")
         })?;
         match pinned {
             Some((path, key)) => {
@@ -100,20 +101,20 @@ impl Maker {
                     return Err(CliError::new(
                         Code::WrongKey,
                         format!(
-                            "the coordinators say that the fleet's recovery key is {said}, {} has \
+                            "the coordinators report recovery key {said}, but {} contains \
                              {trusted}",
                             agent::shown::path(path)
                         ),
                     )
                     .with_remedy(
-                        "if the recovery key was changed, give the new recovery.pub with \
-                         --recovery-key; if not, do not trust these coordinators",
+                        "if the recovery key was rotated, pass the new recovery.pub with \
+                         --recovery-key; otherwise, do not trust these coordinators",
                     ));
                 }
             }
             None => context.screen.warn(&format!(
-                "the token pins the recovery key that the coordinators named, {said}: compare it, \
-                 or give recovery.pub with --recovery-key"
+                "the token pins the recovery key that the coordinators reported ({said}); verify \
+                 this fingerprint, or pass recovery.pub with --recovery-key"
             )),
         }
         // Those that vote stay; who is only learning may be the next to go.
@@ -156,7 +157,7 @@ impl Maker {
         };
         let answer = self
             .client
-            .call("making the token", |channel| {
+            .call("creating the token", |channel| {
                 let request = request.clone();
                 async move { EnrolmentClient::new(channel).create_enrol_token(request).await }
             })
@@ -164,9 +165,11 @@ impl Maker {
         if answer.root_sha256[..] != self.root {
             return Err(CliError::new(
                 Code::WrongFleet,
-                "the fleet's root certificate is not the one this operator trusts",
+                "the fleet's root CA certificate differs from the one that you trust",
             )
-            .with_remedy("compare the ca of operator.toml with the coordinators' tls/ca.pem"));
+            .with_remedy(
+                "compare the `ca` file in operator.toml with tls/ca.pem on the coordinators",
+            ));
         }
         let text = token.to_text().to_string();
         let command = match kind {
@@ -216,7 +219,7 @@ pub async fn revoke(client: &FleetClient, cluster: &str, named: &str) -> Result<
         operator: named.to_owned(),
     };
     let answer = client
-        .call("revoking", |channel| {
+        .call("revoking the certificates", |channel| {
             let request = request.clone();
             async move { EnrolmentClient::new(channel).revoke(request).await }
         })

@@ -107,7 +107,7 @@ pub async fn agent(
     let answer = asking.until_approved(&note).await?;
     let certified = check(token, &answer)?;
     let Party::Agent(cluster) = &certified.party else {
-        return Err(wrong("the certificate of another party"));
+        return Err(wrong("a certificate for a different identity"));
     };
     let cluster = *cluster;
     // What an interrupted run wrote of an answer before this one.
@@ -173,25 +173,27 @@ async fn agent_again(token: &EnrolToken, config: &Path, env: &Env) -> Result<Enr
     let asking = Asking { token, key: &key, signing: Some(signing), new: &new, env };
     let answer = asking.once().await?;
     if answer.pending {
-        return Err(CliError::usage("the token is for a new cluster, and this directory has one")
-            .with_remedy("ask an admin for `strongroom cluster enroll NAME --again`"));
+        return Err(CliError::usage(
+            "the token is for a new cluster, but this directory already belongs to a cluster",
+        )
+        .with_remedy("ask an admin for a token from `strongroom cluster enroll NAME --again`"));
     }
     let certified = check(token, &answer)?;
     let Party::Agent(cluster) = &certified.party else {
-        return Err(wrong("the certificate of another party"));
+        return Err(wrong("a certificate for a different identity"));
     };
     let cluster = *cluster;
     if answer.name != file.cluster {
         return Err(CliError::new(
             Code::WrongCluster,
             format!(
-                "the token is of cluster {}, {} says {}",
+                "the token is for cluster {}, but {} is for cluster {}",
                 shown::plain(&answer.name),
                 shown::path(config),
                 shown::plain(&file.cluster)
             ),
         )
-        .with_remedy("use each token with its own cluster's directory"));
+        .with_remedy("pass the directory of the token's cluster with --dir"));
     }
     replace(&files, &certified, &answer.certificate_pem, &key)?;
     Ok(enrolled_agent(answer, cluster, config.to_owned(), signing, true))
@@ -232,7 +234,7 @@ pub async fn operator(token: &EnrolToken, directory: &Path, env: &Env) -> Result
         (answer, certified)
     };
     let Party::Operator { name, role } = certified.party else {
-        return Err(wrong("the certificate of another party"));
+        return Err(wrong("a certificate for a different identity"));
     };
     Ok(EnrolledOperator {
         name,
@@ -254,15 +256,15 @@ fn require_fleet(token: &EnrolToken, files: &TlsFiles) -> Result<()> {
     }
     Err(CliError::new(
         Code::WrongFleet,
-        format!("{} is of another fleet than the token", shown::path(path)),
+        format!("{} belongs to a different fleet than the token", shown::path(path)),
     )
-    .with_remedy("enrol into a new directory"))
+    .with_remedy("pass a new directory with --dir"))
 }
 
 fn replace(files: &TlsFiles, certified: &Certified, chain: &str, key: &PrivateKey) -> Result<()> {
     let leaf = certificates_of(chain.as_bytes())?.remove(0);
     if !proto::authority::is_key_of(key, &leaf)? {
-        return Err(wrong("a certificate of another key"));
+        return Err(wrong("a certificate for a different key"));
     }
     let root = certificates_of(certified.root.as_bytes())?.remove(0).to_vec();
     files.replace_ca(&[root])?;
@@ -319,15 +321,15 @@ impl Asking<'_> {
             if Duration::from_millis(waited) >= self.new.wait {
                 return Err(CliError::new(
                     Code::Unavailable,
-                    format!("the cluster waits as {id}, and nobody has approved it yet"),
+                    format!("the cluster (ID {id}) has not been approved yet"),
                 )
                 .with_remedy(format!(
-                    "an admin says `strongroom cluster approve {id}`; then give the same command \
+                    "ask an admin to run `strongroom cluster approve {id}`, then run this command \
                      again"
                 )));
             }
             if !said {
-                note(&format!("waiting for `strongroom cluster approve {id}`"));
+                note(&format!("waiting for an admin to run `strongroom cluster approve {id}`"));
                 said = true;
             }
             tokio::time::sleep(ASK_AGAIN.min(self.new.wait)).await;
@@ -362,7 +364,7 @@ impl Asking<'_> {
             let said = CliError::from(error);
             match said.code() {
                 Code::Unavailable => said.with_remedy(format!(
-                    "check that this host reaches {}",
+                    "check that this host can reach {}",
                     token.coordinators.join(", ")
                 )),
                 _ => said,
@@ -372,8 +374,8 @@ impl Asking<'_> {
 }
 
 fn wrong(what: &str) -> CliError {
-    CliError::new(Code::Unauthenticated, format!("the coordinator's answer has {what}"))
-        .with_remedy("do not trust this fleet's coordinators before somebody has looked")
+    CliError::new(Code::Unauthenticated, format!("the coordinator's response contains {what}"))
+        .with_remedy("do not trust these coordinators until an admin has investigated")
 }
 
 struct Certified {
@@ -392,20 +394,19 @@ fn check(token: &EnrolToken, answer: &v1::EnrolResponse) -> Result<Certified> {
         Party::Coordinator(_) => false,
     };
     if identity.fleet != token.fleet || !named {
-        return Err(wrong("the certificate of another party"));
+        return Err(wrong("a certificate for a different identity"));
     }
     let root = chain.iter().find(|der| certificate_digest(der) == token.root);
-    let root = root.ok_or_else(|| wrong("another root than the token pins"))?;
-    let half = |bytes: &[u8]| {
-        <[u8; 32]>::try_from(bytes).map_err(|_| wrong("a recovery key that is none"))
-    };
+    let root = root.ok_or_else(|| wrong("a root CA that does not match the token"))?;
+    let half =
+        |bytes: &[u8]| <[u8; 32]>::try_from(bytes).map_err(|_| wrong("an invalid recovery key"));
     let recovery = RecoveryPublic {
         hpke: half(&answer.recovery_hpke)?,
         signing: half(&answer.recovery_signing)?,
     };
     // Whoever holds the fleet's recovery key opens everything: a coordinator must not slip in one.
     if recovery.fingerprint() != token.recovery {
-        return Err(wrong("another recovery key than the token pins"));
+        return Err(wrong("a recovery key that does not match the token"));
     }
     Ok(Certified { root: certificate_pem(root), recovery, party: identity.party })
 }
@@ -445,15 +446,26 @@ fn agent_config(answer: &v1::EnrolResponse, metrics: Option<SocketAddr>) -> Resu
     let text = toml::to_string(&config)
         .map_err(|error| CliError::new(Code::Internal, format!("{CONFIG}: {error}")))?;
     Ok(format!(
-        "{text}\n# When everything is backed up, after a first time as soon as the agent runs.\n[backups]\n\
-         schedule = \"30 2 * * *\"    # minute hour day month weekday\ntime_zone = \"UTC\"\n\n\
-         # What is backed up: one table for each source. Nothing runs without one.\n#\n\
-         # [[sources]]\n# kind = \"directory\"\n# path = \"/etc/something\"\n\
-         # keys = [\"*.key\"]        # files whose content goes into the key bundle\n\
-         # exclude = [\"*.tmp\"]\n#\n\
-         # [[sources]]\n# kind = \"kubernetes\"    # backed up with every change, too\n\
-         # kubeconfig = \"/etc/kubernetes/admin.conf\"    # outside of a pod\n#\n\
-         # [[sources]]\n# kind = \"command\"\n# command = [\"pg_dump\", \"shop\"]\n"
+        "{text}\n\
+         # Backup schedule. The first backup runs as soon as the agent starts.\n\
+         [backups]\n\
+         schedule = \"30 2 * * *\"    # minute hour day month weekday\n\
+         time_zone = \"UTC\"\n\n\
+         # Sources to back up, one table each. The agent needs at least one.\n\
+         #\n\
+         # [[sources]]\n\
+         # kind = \"directory\"\n\
+         # path = \"/etc/something\"\n\
+         # keys = [\"*.key\"]        # files to store in the key bundle\n\
+         # exclude = [\"*.tmp\"]\n\
+         #\n\
+         # [[sources]]\n\
+         # kind = \"kubernetes\"    # also backed up on every change\n\
+         # kubeconfig = \"/etc/kubernetes/admin.conf\"    # only needed outside a pod\n\
+         #\n\
+         # [[sources]]\n\
+         # kind = \"command\"\n\
+         # command = [\"pg_dump\", \"shop\"]\n"
     ))
 }
 

@@ -46,7 +46,7 @@ impl JoinToken {
     ) -> Result<Self> {
         let coordinators: Vec<String> = coordinators.into_iter().take(COORDINATORS_MAX).collect();
         if let Some(long) = coordinators.iter().find(|address| address.len() > 255) {
-            return Err(CliError::usage(format!("{long:?} is too long for an address")));
+            return Err(CliError::usage(format!("address {long:?} is too long")));
         }
         let mut secret = Zeroizing::new([0; 32]);
         random.fill(&mut secret[..]);
@@ -95,12 +95,14 @@ impl JoinToken {
         // People copy the whole command that has it.
         let mut words = text.split_whitespace();
         let encoded = words.find_map(|word| word.strip_prefix(PREFIX)).ok_or_else(|| {
-            CliError::usage("this is no join token")
-                .with_remedy(format!("give what `strongroom node token` printed: {PREFIX}..."))
+            CliError::usage("not a join token").with_remedy(format!(
+                "pass the token from `strongroom node token`; it starts with {PREFIX}"
+            ))
         })?;
         let mistyped = || {
-            CliError::usage("the join token is cut short or mistyped")
-                .with_remedy("copy all of it, or make another one with `strongroom node token`")
+            CliError::usage("the join token is truncated or mistyped").with_remedy(
+                "copy the entire token, or create a new one with `strongroom node token`",
+            )
         };
         let bytes = URL_SAFE_NO_PAD.decode(encoded).map(Zeroizing::new).map_err(|_| mistyped())?;
         match bytes.first() {
@@ -108,9 +110,12 @@ impl JoinToken {
             Some(newer) => {
                 return Err(CliError::new(
                     Code::UnsupportedVersion,
-                    format!("the join token has version {newer}, this program reads {VERSION}"),
+                    format!(
+                        "the join token has version {newer}, but this release supports only \
+                         version {VERSION}"
+                    ),
                 )
-                .with_remedy("use the strongroom of the fleet"));
+                .with_remedy("use the same strongroom release as the coordinators"));
             }
             None => return Err(mistyped()),
         }

@@ -162,11 +162,11 @@ async fn redeem(
         let said = CliError::from(error);
         match said.code() {
             Code::WrongFleet => said.with_remedy(
-                "who answers at the token's addresses is not of the fleet that the token was made \
-                 for: look who listens there, and make a new token with `strongroom node token`",
+                "the server at the token's addresses belongs to a different fleet: check what is \
+                 listening there, and create a new token with `strongroom node token`",
             ),
             Code::Unavailable => said.with_remedy(format!(
-                "check that this host reaches {}",
+                "check that this host can reach {}",
                 token.coordinators.join(", ")
             )),
             _ => said,
@@ -182,24 +182,23 @@ struct Certified {
 /// Looks at everything in the answer before any of it is believed.
 fn check(token: &JoinToken, answer: &v1::JoinFleetResponse) -> Result<Certified> {
     let wrong = |what: &str| {
-        CliError::new(Code::Unauthenticated, format!("the coordinator's answer has {what}"))
-            .with_remedy("do not trust this fleet's coordinators before somebody has looked")
+        CliError::new(Code::Unauthenticated, format!("the coordinator's response contains {what}"))
+            .with_remedy("do not trust these coordinators until an admin has investigated")
     };
     let chain = certificates_of(answer.certificate_pem.as_bytes())?;
     let identity = Identity::from_certificate(&chain[0])?;
     let expected = Party::Coordinator(NodeId::new(answer.node_id));
     if identity.fleet != token.fleet || identity.party != expected {
-        return Err(wrong("the certificate of another party"));
+        return Err(wrong("a certificate for a different identity"));
     }
     let authority =
         Intermediate::from_pem(answer.authority_pem.as_bytes(), &answer.authority_key_pem)?;
     let roots = authority.roots()?;
     if !roots.iter().any(|root| certificate_digest(root) == token.root) {
-        return Err(wrong("another root than the token pins"));
+        return Err(wrong("a root CA that does not match the token"));
     }
-    let half = |bytes: &[u8]| {
-        <[u8; 32]>::try_from(bytes).map_err(|_| wrong("a recovery key that is none"))
-    };
+    let half =
+        |bytes: &[u8]| <[u8; 32]>::try_from(bytes).map_err(|_| wrong("an invalid recovery key"));
     Ok(Certified {
         // While one authority follows another, others show certificates of either.
         root: roots.iter().map(|root| certificate_pem(root)).collect(),

@@ -70,7 +70,7 @@ pub(crate) fn damaged_share(place: &str, error: &ShareError) -> CliError {
     match error {
         ShareError::Version(_) => said,
         ShareError::Missing | ShareError::NotAShare => {
-            said.with_remedy("give a share as `strongroom key init` made it")
+            said.with_remedy("pass a share created by `strongroom key init`")
         }
         ShareError::Character { .. }
         | ShareError::TooShort { .. }
@@ -97,7 +97,9 @@ pub fn signing_public(text: &str) -> Result<SigningPublicKey> {
         return Err(CliError::usage(format!(
             "{text:?} is neither 64 hexadecimal digits nor a file"
         ))
-        .with_remedy("give what `strongroom agent init` printed, or its signing.key file"));
+        .with_remedy(
+            "pass the public key that `strongroom agent init` printed, or its signing.key file",
+        ));
     }
     let content = read(path)?;
     if let Ok(key) = content.trim().parse() {
@@ -114,14 +116,17 @@ pub fn token(path: &Path) -> Result<Zeroizing<String>> {
     let read = InputLimit::CREDENTIAL.read(path);
     let bytes = read.map_err(|error| CliError::io("read the token in", path, &error))?;
     file_text(&bytes).map(Zeroizing::new).ok_or_else(|| {
-        CliError::usage(format!("{} holds no token: it is no text", shown::path(path)))
+        CliError::usage(format!(
+            "{} is not a token file: it contains binary data",
+            shown::path(path)
+        ))
     })
 }
 
 fn read(path: &Path) -> Result<Zeroizing<String>> {
     let bytes = KEY_FILE_LIMIT.read(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => {
-            CliError::new(Code::KeyMissing, format!("there is no key file {}", shown::path(path)))
+            CliError::new(Code::KeyMissing, format!("key file {} not found", shown::path(path)))
         }
         _ if input_file::is_too_large(&error) => {
             CliError::new(Code::Damaged, format!("{}: {error}", shown::path(path)))
@@ -129,6 +134,6 @@ fn read(path: &Path) -> Result<Zeroizing<String>> {
         _ => CliError::io("read", path, &error),
     })?;
     file_text(&bytes).map(Zeroizing::new).ok_or_else(|| {
-        CliError::new(Code::Damaged, format!("{} is no key file", shown::path(path)))
+        CliError::new(Code::Damaged, format!("{} is not a key file", shown::path(path)))
     })
 }

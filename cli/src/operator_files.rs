@@ -58,7 +58,9 @@ impl OperatorFiles<'_> {
         let text = toml::to_string(&config)
             .map_err(|error| CliError::new(Code::Internal, format!("operator.toml: {error}")))?;
         let text = format!(
-            "# Any that answers is asked. The others are remembered in coordinators.met.\n{text}"
+            "# The CLI uses any coordinator that responds, and caches the others' addresses in \
+             coordinators.met.\n\
+             {text}"
         );
         let create = |name: &str, content: &str| {
             private_file::create(&directory.join(name), content.as_bytes())

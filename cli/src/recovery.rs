@@ -19,11 +19,11 @@ use crate::share_entry;
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct ShareArgs {
-    /// A file with one share of the fleet's recovery key; say it once for each share
+    /// File with one share of the recovery key. Repeat the flag for each share
     #[arg(long, value_name = "FILE", conflicts_with = "shares")]
     pub share: Vec<PathBuf>,
-    /// Ask for the shares one after the other: hidden on a terminal, else one on each line of
-    /// standard input
+    /// Prompt for the shares with hidden input, or read one per line if standard input is not a
+    /// terminal
     #[arg(long)]
     pub shares: bool,
 }
@@ -83,11 +83,17 @@ impl Recovery {
                 format!("{} is not the recovery key of {whose}", shown::path(path))
             }
             Origin::Shares(set) => {
-                format!("the shares of set {} rebuild another key than that of {whose}", set.id())
+                format!(
+                    "the shares of set {} do not reconstruct the recovery key of {whose}",
+                    set.id()
+                )
             }
         };
-        Err(CliError::new(Code::WrongKey, format!("{error}: it is {found}, needed is {expected}"))
-            .with_remedy(self.other_key_remedy()))
+        Err(CliError::new(
+            Code::WrongKey,
+            format!("{error}: the fingerprint is {found}, expected {expected}"),
+        )
+        .with_remedy(self.other_key_remedy()))
     }
 
     /// The key.
@@ -114,10 +120,10 @@ impl Recovery {
 
     const fn other_key_remedy(&self) -> &'static str {
         match &self.origin {
-            Origin::File(_) => "give the recovery key that the fleet was created with",
+            Origin::File(_) => "pass the recovery key that the fleet was initialized with",
             Origin::Shares(_) => {
-                "give shares of the recovery key that is needed: each share names the beginning \
-                 of its key's fingerprint, and so does its recovery.pub"
+                "pass shares of the expected recovery key; each share and its recovery.pub show \
+                 the start of the key's fingerprint"
             }
         }
     }
@@ -144,9 +150,9 @@ pub(crate) fn refuse_typed(path: &Path) -> Result<()> {
         return Ok(());
     }
     Err(CliError::usage(
-        "a share may not stand on the command line: everybody on this machine can read it there",
+        "do not pass a share on the command line: other users on this machine can read it there",
     )
-    .with_remedy("put it into a file of your own, or let it be asked for"))
+    .with_remedy("put the share in a private file, or enter it at the prompt"))
 }
 
 fn rebuild(given: &[Given]) -> Result<Recovery> {
@@ -161,19 +167,22 @@ fn rebuild(given: &[Given]) -> Result<Recovery> {
 
 /// Which share is wrong, where it was given, and what to do.
 pub(crate) fn explain(error: &CombineError, places: &[&str]) -> CliError {
-    let place = |at: usize| places.get(at).copied().unwrap_or("the last one");
+    let place = |at: usize| places.get(at).copied().unwrap_or("the last share");
     let (sentence, remedy) = match error {
-        CombineError::None => (error.to_string(), "give them with --share or --shares".to_owned()),
+        CombineError::None => {
+            (error.to_string(), "pass the shares with --share or --shares".to_owned())
+        }
         CombineError::Mixed { at, first, .. } => (
             format!("{}: {error}", place(*at)),
             format!(
-                "give {} of one set; `strongroom key status` says which set a recovery.pub is of",
+                "pass {} from the same set; `strongroom key status --recovery-pub FILE` shows the \
+                 set of a recovery.pub",
                 count(first.threshold(), "share")
             ),
         ),
         CombineError::Twice { at, before, set, .. } => (
             format!("{}: {error}, first in {}", place(*at), place(*before)),
-            format!("give {} different shares", set.threshold()),
+            format!("pass {} different shares", set.threshold()),
         ),
         CombineError::Contradiction { at, before, .. } => {
             (format!("{} and {}: {error}", place(*before), place(*at)), FIND_WRONG_SHARE.to_owned())
@@ -181,17 +190,17 @@ pub(crate) fn explain(error: &CombineError, places: &[&str]) -> CliError {
         CombineError::TooFew { set, found } => (
             error.to_string(),
             format!(
-                "give {} more of this set",
+                "pass {} more from this set",
                 count(u64::from(set.threshold()) - *found as u64, "share")
             ),
         ),
         CombineError::OddOne { at, .. } => {
-            (format!("{}: {error}", place(*at)), "leave it out".to_owned())
+            (format!("{}: {error}", place(*at)), "omit this share".to_owned())
         }
         CombineError::OtherKey { .. } => (error.to_string(), FIND_WRONG_SHARE.to_owned()),
     };
     CliError::new(error.code(), sentence).with_remedy(remedy)
 }
 
-const FIND_WRONG_SHARE: &str = "find it out with `strongroom key attest SHARE --recovery-pub FILE` \
-                                for each share, and give another one in its place";
+const FIND_WRONG_SHARE: &str = "check each share with `strongroom key attest SHARE --recovery-pub FILE`, and replace the one \
+     that fails";

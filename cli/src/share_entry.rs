@@ -39,8 +39,8 @@ pub(crate) fn ask_one() -> Result<Given> {
     match (given.next(), given.next()) {
         (Some(share), None) => Ok(share),
         (None, _) => Err(CliError::new(Code::KeyMissing, "no share was given")
-            .with_remedy("give the file of one share, or one line on standard input")),
-        (Some(_), Some(_)) => Err(CliError::usage("more than one share was given: give one")),
+            .with_remedy("pass a share file, or one share on standard input")),
+        (Some(_), Some(_)) => Err(CliError::usage("more than one share was given; pass only one")),
     }
 }
 
@@ -126,7 +126,7 @@ fn understand(text: &str, place: String, given: &[Given]) -> Result<Given> {
 fn read_lines() -> Result<Vec<Given>> {
     let text = read_input()?;
     let text = file_text(&text).map(Zeroizing::new).ok_or_else(|| {
-        CliError::new(Code::Damaged, "standard input is no text: give one share on each line")
+        CliError::new(Code::Damaged, "standard input is not text; pass one share per line")
     })?;
     let mut given: Vec<Given> = Vec::new();
     for (number, line) in text.lines().enumerate() {
@@ -135,7 +135,7 @@ fn read_lines() -> Result<Vec<Given>> {
         }
         let place = format!("line {} of standard input", number + 1);
         if given.len() == usize::from(MAX_SHARES) {
-            return Err(CliError::usage(format!("{place}: more shares than any set has")));
+            return Err(CliError::usage(format!("{place}: too many shares")));
         }
         given.push(understand(line, place, &given)?);
     }
@@ -154,5 +154,5 @@ fn read_input() -> Result<Zeroizing<Vec<u8>>> {
 
 fn unreadable(what: &str, error: &std::io::Error) -> CliError {
     CliError::new(Code::LocalIo, format!("cannot read shares from {what}: {error}"))
-        .with_remedy("give them in files with --share")
+        .with_remedy("pass the shares as files with --share")
 }

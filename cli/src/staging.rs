@@ -30,7 +30,7 @@ impl Staging {
     pub fn begin(target: &Path, last: &'static str) -> Result<Self> {
         let name = target.file_name().map(|name| name.to_string_lossy().into_owned());
         let name = name.ok_or_else(|| {
-            CliError::usage(format!("{} is no name of a directory", shown::path(target)))
+            CliError::usage(format!("{} is not a valid directory name", shown::path(target)))
         })?;
         // Beside it, so that it can be renamed as a whole; inside what is there already, which may
         // be a mount and not ours to replace.
@@ -130,7 +130,7 @@ impl Staging {
         let names = match entries(&self.target) {
             Ok(names) => names,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-            Err(error) => return Err(CliError::io("look into", &self.target, &error)),
+            Err(error) => return Err(CliError::io("list", &self.target, &error)),
         };
         let own = self.partial.file_name();
         let other =
@@ -139,12 +139,12 @@ impl Staging {
         Err(CliError::new(
             Code::AlreadyExists,
             format!(
-                "{} is not empty: there is {}",
+                "{} is not empty: it contains {}",
                 shown::path(&self.target),
                 shown::path(Path::new(other))
             ),
         )
-        .with_remedy("choose another directory; nothing that exists is replaced"))
+        .with_remedy("choose a different directory; existing files are never overwritten"))
     }
 
     fn clear(&self) -> Result<()> {

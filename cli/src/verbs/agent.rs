@@ -22,22 +22,46 @@ use crate::{handles, key_files, reload, signals, when};
 /// Verbs of an agent.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Make a new agent's KEK and signing key, and print the public half for `cluster register`
+    /// Generate a cluster key and a signing key for a new agent
+    ///
+    /// Prints the public signing key for `strongroom cluster register`. You do not need this
+    /// command if you use `strongroom agent enroll`.
+    #[command(after_help = "Examples:
+  # Generate keys for an agent that you register manually
+  strongroom agent init --dir /var/lib/strongroom/agent/state")]
     Init(InitArgs),
-    /// Print the public half of the signing key in an agent's directory, to compare
+    /// Print an agent's public signing key and its fingerprint
+    #[command(after_help = "Examples:
+  # Print the fingerprint for `strongroom cluster pin`
+  strongroom agent keys --dir /var/lib/strongroom/agent/state")]
     Keys(InitArgs),
-    /// Make an agent's directory with a token: keys, certificate and config
+    /// Enroll an agent with a token, and write its keys, certificate and config
+    #[command(after_help = "Examples:
+  # Enroll with a token from `strongroom cluster enroll`
+  strongroom agent enroll --token-file harbour.token --dir /var/lib/strongroom/agent
+
+  # Enroll with a token for several clusters, and wait for approval
+  strongroom agent enroll --token-file edge.token --dir /var/lib/strongroom/agent --name edge-7")]
     Enroll(EnrollArgs),
-    /// Run until SIGINT or SIGTERM
+    /// Run an agent until it receives SIGINT or SIGTERM
+    #[command(after_help = "Examples:
+  # Run an agent in the foreground
+  strongroom agent run --config /var/lib/strongroom/agent/agent.toml")]
     Run(RunArgs),
-    /// Print the rights that a cluster's agent needs, as objects for `kubectl apply`
+    /// Print the RBAC manifests that an agent needs, for `kubectl apply`
+    #[command(after_help = "Examples:
+  # Print the permissions for backups
+  strongroom agent rbac --config agent.toml
+
+  # Include the permissions for restores
+  strongroom agent rbac --config agent.toml --restore")]
     Rbac(rbac::RbacArgs),
 }
 
 /// Arguments of `agent init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// The directory of its keys, `state_dir` of agent.toml; `agent init` makes it
+    /// Key directory (`state_dir` in agent.toml). `agent init` creates it
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
 }
@@ -45,7 +69,7 @@ pub struct InitArgs {
 /// A token as people give it.
 #[derive(Args)]
 pub struct TokenText {
-    /// What `strongroom cluster enroll` or `operator add` printed
+    /// Enrollment token from `strongroom cluster enroll` or `strongroom operator add`
     #[arg(
         value_name = "TOKEN",
         env = "STRONGROOM_ENROLL_TOKEN",
@@ -53,7 +77,7 @@ pub struct TokenText {
         conflicts_with = "token_file"
     )]
     token: Option<String>,
-    /// A file with the token, which nobody sees in a list of processes
+    /// Read the token from a file, which keeps it out of the process list
     #[arg(long, value_name = "FILE", env = "STRONGROOM_ENROLL_TOKEN_FILE")]
     token_file: Option<PathBuf>,
 }
@@ -74,8 +98,9 @@ impl TokenText {
         match (&self.token, &self.token_file) {
             (Some(text), _) => Ok(Zeroizing::new(text.clone())),
             (None, Some(path)) => key_files::token(path),
-            (None, None) => Err(CliError::usage("a token is missing")
-                .with_remedy("give what an admin was shown, or --token-file FILE")),
+            (None, None) => Err(CliError::usage("missing enrollment token").with_remedy(
+                "pass the token from your admin as an argument, or with --token-file FILE",
+            )),
         }
     }
 }
@@ -85,23 +110,24 @@ impl TokenText {
 pub struct EnrollArgs {
     #[command(flatten)]
     token: TokenText,
-    /// The agent's directory: absent, empty, or that of an agent which gets a new certificate
+    /// Directory for the agent's files. It must be empty, not exist, or belong to an agent that
+    /// needs a new certificate
     #[arg(long, value_name = "DIR", env = "STRONGROOM_ENROLL_DIR")]
     pub dir: PathBuf,
-    /// The cluster's name, where the token is for several
+    /// Name of the cluster. Required if the token is for several clusters
     #[arg(long, value_name = "NAME", env = "STRONGROOM_ENROLL_NAME")]
     pub name: Option<String>,
     /// UID of the cluster's kube-system namespace
     #[arg(long, value_name = "UID")]
     pub kube_system_uid: Option<String>,
-    /// Where it serves /metrics, plain HTTP [default: nowhere]
+    /// Address on which to serve /metrics over plain HTTP [default: disabled]
     #[arg(long, value_name = "IP:PORT", env = "STRONGROOM_ENROLL_METRICS_LISTEN")]
     pub metrics_listen: Option<SocketAddr>,
-    /// A directory with the cluster's kek.key and signing.key, as of `agent init` or `key recover`
-    /// [default: new ones]
+    /// Directory with an existing kek.key and signing.key, from `agent init` or `key recover`
+    /// [default: generate new keys]
     #[arg(long, value_name = "DIR")]
     pub keys: Option<PathBuf>,
-    /// How long to wait for approval, where the token is for several
+    /// How long to wait for approval if the token is for several clusters
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = when::length_ms)]
     pub wait: u64,
 }
@@ -109,10 +135,10 @@ pub struct EnrollArgs {
 /// Arguments of `agent run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// Its config file
+    /// Agent config file
     #[arg(long, env = "STRONGROOM_CONFIG", value_name = "FILE")]
     pub config: PathBuf,
-    /// Also stop when standard input ends
+    /// Also stop when standard input is closed
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
 }
@@ -145,8 +171,10 @@ fn init(arguments: &InitArgs, context: &Context) -> Result<()> {
     };
     context.screen.show(&view, |view| {
         format!(
-            "made         {} (opens this cluster's backups: keep a copy outside the cluster)\n\
-             made         {}\nfingerprint  {}\n\nregister the cluster with\n  \
+            "created      {} (decrypts this cluster's backups; keep a copy outside the cluster)\n\
+             created      {}\n\
+             fingerprint  {}\n\n\
+             To register the cluster, run:\n  \
              strongroom cluster register NAME --signing-key {}\n",
             shown::path(&view.kek),
             shown::path(&view.signing_key),
@@ -179,13 +207,13 @@ fn keys(arguments: &InitArgs, context: &Context) -> Result<()> {
 async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
     let token = EnrolToken::from_text(&arguments.token.read()?)?;
     if token.kind == TokenKind::Operator {
-        return Err(CliError::usage("this token is for an operator")
+        return Err(CliError::usage("this token is for a user, not an agent")
             .with_remedy("use it with `strongroom operator enroll`"));
     }
     let again = arguments.dir.join(enrolling::CONFIG).exists();
     if token.kind == TokenKind::Agents && arguments.name.is_none() && !again {
         return Err(CliError::usage("this token is for several clusters")
-            .with_remedy("say which one this is with --name NAME"));
+            .with_remedy("pass this cluster's name with --name NAME"));
     }
     let new = NewAgent {
         name: arguments.name,
@@ -198,19 +226,23 @@ async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
     let enrolled = enrolling::agent(&token, &new, &arguments.dir, &context.env, note).await?;
     context.screen.show(&enrolled, |enrolled| {
         let next = match enrolled.again {
-            true => "its certificate is new, all else as it was".to_owned(),
+            true => {
+                "The agent has a new certificate. Its keys and config are unchanged.".to_owned()
+            }
             false => format!(
-                "say in {} what is backed up ([[sources]]), keep a copy of {}/kek.key, then\n  \
-                 {}",
+                "Add [[sources]] to {}, keep a copy of {}/kek.key, then start the agent:\n  {}",
                 shown::path(&enrolled.config),
                 shown::path(arguments.dir.join(enrolling::STATE)),
                 Server::Agent.start(&enrolled.config)
             ),
         };
         format!(
-            "enrolled     {} of fleet {}\ncluster id   {}\nsigning key  {}\n\n\
-             operators pin that key, each on their own machine, with\n  \
-             strongroom cluster pin {0} --fingerprint {3}\n\n{next}\n",
+            "enrolled     {} of fleet {}\n\
+             cluster ID   {}\n\
+             signing key  {}\n\n\
+             To pin the signing key, each user runs this on their own machine:\n  \
+             strongroom cluster pin {0} --fingerprint {3}\n\n\
+             {next}\n",
             shown::plain(&enrolled.cluster),
             shown::plain(&enrolled.fleet),
             enrolled.cluster_id,

@@ -30,43 +30,68 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Verbs about the audit log.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List acts, newest first (role viewer)
+    /// List audit events, newest first (requires the viewer role)
+    #[command(after_help = "Examples:
+  # List the events of one cluster from the last day
+  strongroom audit list harbour --since \"1d ago\"
+
+  # List refused requests
+  strongroom audit list --refused
+
+  # List one user's events from an export
+  strongroom audit list --file audit.jsonl --actor alice")]
     List(ListArgs),
-    /// Recompute the chain of hashes, on every coordinator or in a file
+    /// Verify the audit log's hash chain, on every coordinator or in a file
+    #[command(after_help = "Examples:
+  # Verify the log on every coordinator
+  strongroom audit verify
+
+  # Also check that the log continues an earlier export
+  strongroom audit verify --continues audit.jsonl
+
+  # Verify an export offline
+  strongroom audit verify audit.jsonl")]
     Verify(VerifyArgs),
-    /// Write the whole log to a file, which `audit verify` checks without any coordinator
+    /// Export the audit log to a file that you can verify offline
+    #[command(after_help = "Examples:
+  # Export the log as JSON lines
+  strongroom audit export audit.jsonl")]
     Export(ExportArgs),
 }
 
 /// Arguments of `audit list`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ListArgs {
-    /// Only since this moment, as 14:05, "2026-11-21 14:05", "2h ago"; a day alone: from its beginning
-    #[arg(long, value_name = "MOMENT")]
+    /// Show only events about this cluster or from its agent
+    #[arg(value_name = "CLUSTER", conflicts_with = "cluster")]
+    pub cluster_name: Option<String>,
+    /// Show only events since this time, such as 14:05, "2026-11-21 14:05" or "2h ago". A date
+    /// means the start of that day
+    #[arg(long, value_name = "TIME")]
     pub since: Option<String>,
-    /// Only until this moment; a day alone: to its end
-    #[arg(long, value_name = "MOMENT")]
+    /// Show only events until this time. A date means the end of that day
+    #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
-    /// Only of this actor: its name, its kind (operator, agent, coordinator, token, console), or
-    /// both, as "agent harbour"
+    /// Filter by actor: a name, a kind (operator, agent, coordinator, token, console), or both,
+    /// such as "agent harbour"
     #[arg(long, value_name = "ACTOR")]
     pub actor: Option<String>,
-    /// Only this act, as the table prints it
-    #[arg(long, value_name = "ACT")]
+    /// Filter by action, as shown in the ACTION column
+    #[arg(long, value_name = "ACTION")]
     pub act: Option<String>,
-    /// Only about this cluster, or by its agent
+    /// Same as the CLUSTER argument
     #[arg(long, value_name = "CLUSTER")]
     pub cluster: Option<String>,
-    /// Only what was refused
+    /// Show only refused requests
     #[arg(long)]
     pub refused: bool,
-    /// At most this many; 0: all
+    /// Maximum number of events. 0 means unlimited
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     pub limit: u64,
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    /// Accept a possibly stale response from one coordinator, without a quorum
     #[arg(long)]
     pub stale: bool,
-    /// Read an export or a snapshot instead of asking the fleet
+    /// Read the events from an audit export or a snapshot instead of the coordinators
     #[arg(long, value_name = "FILE", conflicts_with = "stale")]
     pub file: Option<PathBuf>,
 }
@@ -74,13 +99,13 @@ pub struct ListArgs {
 /// Arguments of `audit verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// An export or a snapshot, instead of the fleet
+    /// Audit export or snapshot to verify [default: the log on the coordinators]
     #[arg(value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// Only this coordinator, by its node id [default: every one]
+    /// Verify only the coordinator with this node ID [default: all]
     #[arg(long, value_name = "NODE", conflicts_with = "file")]
     pub node: Option<u64>,
-    /// An export or snapshot of before, from which the log must go on
+    /// Check that the log continues this earlier export or snapshot
     #[arg(long, value_name = "FILE")]
     pub continues: Option<PathBuf>,
 }
@@ -135,7 +160,10 @@ struct ExportedView {
 
 pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
     match verb {
-        Verb::List(arguments) => list(&arguments, context).await,
+        Verb::List(mut arguments) => {
+            arguments.cluster = arguments.cluster.take().or(arguments.cluster_name.take());
+            list(&arguments, context).await
+        }
         Verb::Verify(arguments) => verify(&arguments, context).await,
         Verb::Export(arguments) => export(&arguments, context).await,
     }
@@ -151,7 +179,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let until = until.transpose()?.map(|until| until.time);
     let since = since.map(|since| since.time);
     if since.zip(until).is_some_and(|(since, until)| since > until) {
-        return Err(CliError::usage("--since is later than --until: nothing lies between"));
+        return Err(CliError::usage("--since is later than --until"));
     }
     let limit = if arguments.limit == 0 { u64::MAX } else { arguments.limit };
     let entries = find(arguments, since, until, limit, context).await?;
@@ -159,7 +187,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
         warn_unmatched(arguments, context).await?;
     }
     context.screen.show(&entries, |entries| match entries.is_empty() {
-        true => "no acts\n".to_owned(),
+        true => "No audit events found.\n".to_owned(),
         false => entry_rows(entries, context.now.time_zone()),
     })
 }
@@ -230,7 +258,7 @@ pub(crate) async fn pages(
         let left = limit - entries.len() as u64;
         request.page_size = u32::try_from(left.min(1000)).unwrap_or(1000);
         let page = client
-            .call("listing acts", |channel| {
+            .call("listing audit events", |channel| {
                 let request = request.clone();
                 async move { AuditClient::new(channel).list_acts(request).await }
             })
@@ -260,12 +288,12 @@ fn does_not_continue(before: &PlaceView) -> CliError {
     CliError::new(
         Code::Rollback,
         format!(
-            "the log does not go on from entry {} of the file given with --continues: it was \
-             replaced, or is of before",
+            "the audit log does not continue from entry {} of the --continues file: it was \
+             replaced, or is older than that file",
             before.number
         ),
     )
-    .with_remedy("keep that file; find out which of the two logs is the true one")
+    .with_remedy("keep that file, and investigate which of the two logs is authentic")
 }
 
 async fn verify_file(
@@ -315,13 +343,18 @@ async fn verify_fleet(
         })
         .await?;
     let head = answer.head.as_ref().map(PlaceView::from);
-    let head = head.ok_or_else(|| CliError::new(Code::Internal, "the answer names no head"))?;
+    let head = head.ok_or_else(|| {
+        CliError::new(
+            Code::Internal,
+            "the coordinator's response does not include the last audit entry",
+        )
+    })?;
     let nodes: Vec<NodeAuditView> = answer.nodes.iter().map(|node| judge(node, &head)).collect();
     if let Some(bad) = nodes.iter().find(|node| ["damaged", "different"].contains(&node.verdict)) {
         return Err(bad_node(bad, &head));
     }
     if nodes.iter().all(|node| node.verdict == "unreachable") {
-        return Err(CliError::new(Code::Unavailable, "no coordinator that was asked answered"));
+        return Err(CliError::new(Code::Unavailable, "none of the queried coordinators responded"));
     }
     if let Some(before) = before.filter(|before| before.number > 0) {
         let request = v1::ListActsRequest {
@@ -372,38 +405,39 @@ fn bad_node(node: &NodeAuditView, head: &PlaceView) -> CliError {
             format!("the audit log of node {} is damaged: {}", node.node_id, problem.what)
         }
         None => format!(
-            "node {} has another entry {} than the others: one of the logs was changed",
+            "node {} differs from the other coordinators at audit entry {}: one of the logs was \
+             modified",
             node.node_id, head.number
         ),
     };
     CliError::new(Code::Damaged, text).with_remedy(
-        "a damaged file is put aside and fetched from another coordinator: verify again in a minute, \
-         and look at `strongroom finding list`; compare with an earlier export by `strongroom audit \
-         verify --continues FILE`",
+        "a damaged file is quarantined and fetched from another coordinator, so verify again in a \
+         minute and check `strongroom finding list`; to compare with an earlier export, run \
+         `strongroom audit verify --continues FILE`",
     )
 }
 
 fn describe(view: &VerifiedView) -> String {
-    let mut text = format!("good: {}", count(view.head.number, "entry"));
+    let mut text = format!("intact: {}", count(view.head.number, "entry"));
     if let Some(file) = &view.file {
         text = format!("{}: {text}", agent::shown::path(file));
     }
     text.push_str(&format!("\nlast hash {}\n", view.head.hash));
     if view.missing > 0 {
         text.push_str(&format!(
-            "not in the file: {}, which the coordinator that saved it lacked\n",
+            "missing from the file: {}, which the coordinator that saved it did not have\n",
             count(view.missing, "entry")
         ));
     }
     for node in &view.nodes {
         let head = node.head.as_ref().map_or(0, |head| head.number);
         text.push_str(&match node.verdict {
-            "unreachable" => format!("node {}: did not answer\n", node.node_id),
-            verdict => format!("node {}: {verdict}, {}\n", node.node_id, count(head, "entry")),
+            "unreachable" => format!("node {}: unreachable\n", node.node_id),
+            _ => format!("node {}: intact, {}\n", node.node_id, count(head, "entry")),
         });
     }
     if let Some(before) = &view.continues {
-        text.push_str(&format!("goes on from entry {} of the file before\n", before.number));
+        text.push_str(&format!("continues from entry {} of the earlier file\n", before.number));
     }
     text
 }
@@ -422,7 +456,7 @@ async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
     let broken = |what: &str| CliError::new(Code::Damaged, format!("the export {what}"));
     loop {
         let message = tokio::time::timeout(SILENCE_MAX, stream.message()).await;
-        let silent = |_| ApiError::new(Code::Unavailable, "the coordinator went silent");
+        let silent = |_| ApiError::new(Code::Unavailable, "timed out waiting for the coordinator");
         let Some(message) = message.map_err(silent)?.map_err(ApiError::from)? else { break };
         match (message.part, &mut writer) {
             (Some(Part::Opening(opening)), None) => {
@@ -433,7 +467,7 @@ async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
                     writer.entry(EntryView::of(entry).without_names())?;
                 }
             }
-            _ => return Err(broken("does not begin with its opening")),
+            _ => return Err(broken("does not start with a header")),
         }
     }
     let head = writer.ok_or_else(|| broken("is empty"))?.finish()?;
@@ -441,7 +475,7 @@ async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
     context.screen.show(&view, |view| {
         format!(
             "exported {} to {}\nlast hash {}\n",
-            count(view.entries, "act"),
+            count(view.entries, "audit event"),
             agent::shown::path(&view.file),
             view.head.hash
         )

@@ -39,9 +39,9 @@ pub(super) async fn run(context: &Context) -> Result<()> {
     context.screen.show(&view, |view| {
         let time = when::local(LogTime::from_millis(view.log_time_ms), zone);
         if view.was_frozen {
-            format!("time goes on from {time}; leases count anew from there\n")
+            format!("Log time resumed at {time}. Lease timeouts restart from then.\n")
         } else {
-            format!("time is not frozen, or not any more; it is {time}\n")
+            format!("Log time is not frozen. It is now {time}.\n")
         }
     })
 }

@@ -17,13 +17,27 @@ use crate::{handles, reload, signals};
 /// Verbs of a coordinator.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Run until SIGINT or SIGTERM
+    /// Run a coordinator until it receives SIGINT or SIGTERM
+    #[command(after_help = "Examples:
+  # Run a coordinator in the foreground
+  strongroom coordinator run --config /var/lib/strongroom/coordinator/coordinator.toml")]
     Run(RunArgs),
-    /// Make this host a coordinator of a fleet that runs, with a one-time token
+    /// Join this host to a running fleet as a coordinator, using a one-time token
+    #[command(after_help = "Examples:
+  # Join with a token from `strongroom node token`
+  strongroom coordinator join --token-file join.token --dir /var/lib/strongroom/coordinator --listen 10.0.0.2:7401")]
     Join(join::JoinArgs),
-    /// Make this coordinator the only one after a majority was lost for good; it must be stopped
+    /// Make this coordinator the only voter after quorum is permanently lost
+    ///
+    /// Stop the coordinator first. All other coordinators are permanently removed from the fleet.
+    #[command(after_help = "Examples:
+  # Recover from the last surviving coordinator
+  strongroom coordinator recover --config coordinator.toml --force-single")]
     Recover(recover::RecoverArgs),
-    /// Tell the others this coordinator's new address, before it is started there
+    /// Announce this coordinator's new address before you start it there
+    #[command(after_help = "Examples:
+  # Announce a new address to the other coordinators
+  strongroom coordinator move --config coordinator.toml --address 10.0.1.2:7401")]
     Move(recover::MoveArgs),
 }
 
@@ -42,10 +56,11 @@ impl Verb {
 /// Arguments of `coordinator run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// Its config file [default: none, all by STRONGROOM_COORDINATOR_... variables]
+    /// Config file. If omitted, all settings come from STRONGROOM_COORDINATOR_* environment
+    /// variables
     #[arg(long, env = "STRONGROOM_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Also stop when standard input ends
+    /// Also stop when standard input is closed
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
 }
@@ -63,8 +78,9 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
 pub(crate) async fn start(arguments: &RunArgs, context: &Context) -> Result<()> {
     let variables = environment::settings()?;
     if arguments.config.is_none() && variables.is_empty() {
-        return Err(CliError::usage("there is no config").with_remedy(
-            "give --config FILE, or every key as a STRONGROOM_COORDINATOR_... variable",
+        return Err(CliError::usage("no coordinator configuration found").with_remedy(
+            "pass --config FILE, or set every key in a STRONGROOM_COORDINATOR_* environment \
+             variable",
         ));
     }
     let (path, given) = (arguments.config.clone(), variables.clone());

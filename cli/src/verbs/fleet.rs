@@ -15,17 +15,43 @@ use crate::error::Result;
 /// Verbs about the fleet as a whole.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Found a fleet: its certificate authority, its first coordinator and its first operator
+    /// Initialize a fleet with its CA, first coordinator and first admin
+    #[command(after_help = "Examples:
+  # Initialize a fleet on the host of its first coordinator
+  strongroom fleet init --name prod --recovery-key recovery.pub --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401
+
+  # Recreate a lost fleet from a coordinator snapshot, prompting for the shares
+  strongroom fleet init --from-snapshot prod.snapshot --shares --dir /var/lib/strongroom/coordinator --listen 10.0.0.1:7401")]
     Init(Box<init::InitArgs>),
-    /// Say where bundles are kept, on the coordinators' disks or in a bucket, or show it
+    /// Show or change where bundles are stored: on the coordinators' disks or in a bucket
+    #[command(after_help = "Examples:
+  # Move all bundles to the bucket
+  strongroom fleet bundles --to bucket
+
+  # Show the progress of the move
+  strongroom fleet bundles status")]
     Bundles(bundles::BundlesArgs),
-    /// On a coordinator's host: renew its certificate after its end, without any coordinator that
-    /// runs; with the recovery key its authority too
+    /// Renew a coordinator's expired certificate offline
+    ///
+    /// Run this command on the coordinator's host. It does not need a running coordinator. With the
+    /// recovery key, it also renews the coordinators' intermediate CA.
+    #[command(after_help = "Examples:
+  # Renew this coordinator's certificate
+  strongroom fleet renew --config coordinator.toml
+
+  # Also renew the intermediate CA, prompting for the shares
+  strongroom fleet renew --config coordinator.toml --shares")]
     Renew(renew::RenewArgs),
-    /// Change the certificate authority while everything runs
+    /// Show or rotate the fleet's CA without downtime
     #[command(subcommand)]
     Authority(authority::Verb),
-    /// Say that the coordinators' clocks are right, after a jump froze the time
+    /// Confirm that the coordinators' clocks are correct after a clock jump
+    ///
+    /// A large clock jump freezes log time, which pauses expiry and pruning. This command resumes
+    /// it from the coordinators' current time.
+    #[command(after_help = "Examples:
+  # Resume log time after you have checked the clocks
+  strongroom fleet confirm-time")]
     ConfirmTime,
 }
 

@@ -29,21 +29,58 @@ pub const RECOVERY_PUB: &str = "recovery.pub";
 /// Verbs about keys.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Make a fleet's recovery key, as shares for its holders, and recovery.pub
+    /// Generate a recovery key, split it into shares and write recovery.pub
+    #[command(after_help = "Examples:
+  # Write five shares, any three of which reconstruct the key
+  strongroom key init --out recovery
+
+  # Print three shares, any two of which reconstruct the key
+  strongroom key init --shares 3 --threshold 2")]
     Init(InitArgs),
-    /// Say what a recovery.pub says; without one, ask the fleet: which clusters are still sealed to a
-    /// former key, and which holders showed their shares
+    /// Show the recovery key's fingerprint, rotation progress and attested shares
+    ///
+    /// Lists the clusters whose keys are still encrypted with a previous recovery key. With
+    /// --recovery-pub, describes that file instead and does not contact the coordinators.
+    #[command(after_help = "Examples:
+  # Show the status of the fleet's recovery key
+  strongroom key status
+
+  # Describe a public key file
+  strongroom key status --recovery-pub recovery.pub")]
     Status(StatusArgs),
-    /// Check one holder's share alone, and tell the fleet that it is there
+    /// Verify one share and record with the coordinators that it still exists
+    #[command(after_help = "Examples:
+  # Verify a share file
+  strongroom key attest share-1-of-5.txt --recovery-pub recovery.pub
+
+  # Type the share at a prompt, without contacting the coordinators
+  strongroom key attest --recovery-pub recovery.pub --offline")]
     Attest(AttestArgs),
-    /// Prove that shares open a real key bundle; writes nothing
+    /// Verify that the shares decrypt a real key bundle, without writing anything
+    #[command(after_help = "Examples:
+  # Test the shares against an exported backup
+  strongroom key verify --file harbour.export --shares")]
     Verify(VerifyArgs),
-    /// Take the keys of clusters out of exported points, without cluster or coordinators
+    /// Extract cluster keys from exported backups, without the cluster or the coordinators
+    #[command(after_help = "Examples:
+  # Recover a cluster's keys, prompting for the shares
+  strongroom key recover --from harbour.export --out keys --shares")]
     Recover(RecoverArgs),
-    /// Let a new recovery key follow the fleet's, and renew what is sealed to the one before (role
-    /// admin)
+    /// Replace the recovery key (requires the admin role)
+    ///
+    /// You need the current recovery key. Each agent re-encrypts its keys with the new one during
+    /// its next backup. Use --finish-for for clusters that no longer have an agent.
+    #[command(after_help = "Examples:
+  # Generate a new recovery key, prompting for the current shares
+  strongroom key rotate --out new-recovery --shares
+
+  # Finish the rotation for a cluster without an agent, using the previous shares
+  strongroom key rotate --finish-for harbour --shares")]
     Rotate(RotateArgs),
-    /// Make shares of a whole recovery key that was kept in a file
+    /// Split a recovery key file into shares
+    #[command(after_help = "Examples:
+  # Write five shares, any three of which reconstruct the key
+  strongroom key split --recovery-key recovery.key --out shares")]
     Split(SplitArgs),
 }
 

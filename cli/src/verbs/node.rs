@@ -17,31 +17,71 @@ use crate::output::count;
 /// Verbs about coordinators.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List the coordinators, and the change of voters under way
+    /// List the coordinators and any membership change in progress
+    #[command(after_help = "Examples:
+  # List the coordinators
+  strongroom node list
+
+  # Include Raft details
+  strongroom node list -o wide")]
     List(members::ListArgs),
-    /// Admit a coordinator: gives out the id for its config and certificate (role admin)
+    /// Register a coordinator that you configure manually (requires the admin role)
+    ///
+    /// Prints the node ID for its config and certificate. If the fleet has its own CA, `strongroom
+    /// node token` is simpler.
+    #[command(after_help = "Examples:
+  # Reserve a node ID
+  strongroom node add coordinator-4 --address 10.0.0.4:7401")]
     Add(members::AddArgs),
-    /// Make a one-time token by which a coordinator joins (role admin)
+    /// Create a one-time join token for a new coordinator (requires the admin role)
+    #[command(after_help = "Examples:
+  # Create a token for a second coordinator
+  strongroom node token coordinator-2 --address 10.0.0.2:7401")]
     Token(token::TokenArgs),
-    /// Let a coordinator vote, once it has caught up and a majority of the new voters holds every bundle (role admin)
+    /// Promote a coordinator to a voter (requires the admin role)
+    ///
+    /// The change takes effect when the coordinator has caught up and a quorum of the new voters
+    /// stores every bundle.
+    #[command(after_help = "Examples:
+  # Promote a coordinator that has joined
+  strongroom node promote coordinator-2")]
     Promote(members::ChangeArgs),
-    /// Remove a coordinator for ever (role admin)
+    /// Permanently remove a coordinator (requires the admin role)
+    #[command(after_help = "Examples:
+  # Remove a failed coordinator
+  strongroom node remove coordinator-3")]
     Remove(members::ChangeArgs),
-    /// Give up a change of voters that is still waiting (role admin)
+    /// Cancel a membership change that is still waiting (requires the admin role)
+    #[command(after_help = "Examples:
+  # Cancel a promotion or removal that cannot finish
+  strongroom node abandon-change")]
     AbandonChange,
-    /// Tell the others the new address of a coordinator (role admin)
+    /// Change a coordinator's address (requires the admin role)
+    #[command(after_help = "Examples:
+  # Record a new address
+  strongroom node move coordinator-2 10.0.1.2:7401")]
     Move(members::MoveArgs),
-    /// Let another coordinator lead (role admin)
+    /// Transfer leadership to another coordinator (requires the admin role)
+    #[command(after_help = "Examples:
+  # Move leadership away before maintenance
+  strongroom node transfer-leader coordinator-2")]
     TransferLeader(members::TransferArgs),
-    /// Read every bundle of a coordinator again; damaged copies are quarantined and repaired from
-    /// its peers
+    /// Verify every bundle that the coordinators store
+    ///
+    /// Damaged copies are quarantined and repaired from other coordinators.
+    #[command(after_help = "Examples:
+  # Scrub all coordinators, one at a time
+  strongroom node scrub
+
+  # Scrub one coordinator
+  strongroom node scrub --node coordinator-2")]
     Scrub(ScrubArgs),
 }
 
 /// Arguments of `node scrub`.
 #[derive(Debug, Args)]
 pub struct ScrubArgs {
-    /// The coordinator's node id or name [default: each in turn]
+    /// ID or name of the coordinator [default: all, one at a time]
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
 }
@@ -84,14 +124,14 @@ async fn scrub(arguments: &ScrubArgs, context: &Context) -> Result<()> {
         return Err(CliError::new(
             Code::Damaged,
             format!(
-                "no good copy came of {}, damaged or missing: no coordinator has one, or the node has no \
-                 room for it",
+                "cannot repair {}: no coordinator has an intact copy, or the node is out of disk \
+                 space",
                 count(bad as u64, "bundle")
             ),
         )
         .with_remedy(
-            "start every coordinator, look for the finding disk-full, and scrub again; what stays unrepaired is lost unless an \
-             exported file holds it",
+            "start all coordinators, check for a disk-full finding and scrub again; a bundle that \
+             cannot be repaired is lost unless an export contains it",
         ));
     }
     Ok(())
@@ -118,15 +158,15 @@ fn named(status: &v1::GetStatusResponse, wanted: &str) -> Result<u64> {
     let found = matching.next();
     if matching.next().is_some() {
         return Err(CliError::usage(format!(
-            "{wanted:?} is the id of one node and the name of another"
+            "{wanted:?} is ambiguous: it is the ID of one node and the name of another"
         ))
-        .with_remedy("give the id of the one whose name it is"));
+        .with_remedy("pass the ID of the node with that name"));
     }
     drop(matching);
     found.ok_or_else(|| {
         let names: Vec<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
-        CliError::usage(format!("there is no coordinator {wanted:?}"))
-            .with_remedy(format!("the fleet has {}", names.join(", ")))
+        CliError::usage(format!("coordinator {wanted:?} not found"))
+            .with_remedy(format!("the coordinators are {}", names.join(", ")))
     })
 }
 
@@ -162,16 +202,16 @@ async fn scrub_one(
         }),
         _ => Err(CliError::new(
             Code::Unavailable,
-            format!("node {node_id} stopped telling about the scrub before its end"),
+            format!("node {node_id} stopped reporting progress before the scrub finished"),
         )
-        .with_remedy("look with `strongroom status`, then start the scrub again")),
+        .with_remedy("check `strongroom status`, then run the scrub again")),
     }
 }
 
 impl ScrubView {
     fn describe(&self) -> String {
         let mut text = format!(
-            "node {}: {} read, {} damaged, {} missing, {} repaired\n",
+            "node {}: {} checked, {} damaged, {} missing, {} repaired\n",
             self.node_id,
             count(self.checked, "bundle"),
             self.damaged,

@@ -23,44 +23,65 @@ use crate::{operator, views, when};
 /// Verbs about operators.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Make a one-time token by which somebody becomes an operator (role admin)
+    /// Create a one-time enrollment token for a user (requires the admin role)
+    #[command(after_help = "Examples:
+  # Invite a second admin
+  strongroom operator add alice --role admin
+
+  # Replace a user's lost certificate
+  strongroom operator add bob --role viewer --again")]
     Add(AddArgs),
-    /// Become one, with a one-time token: writes the operator's directory
+    /// Enroll as a user with a one-time token, and write your credentials
+    #[command(after_help = "Examples:
+  # Enroll with a token from `strongroom operator add`
+  strongroom operator enroll --token-file alice.token")]
     Enroll(EnrollArgs),
-    /// Become an admin on a coordinator's host, with the recovery key: for when every admin's directory is lost
+    /// Regain admin access with the recovery key
+    ///
+    /// Use this command when the credentials of all admins are lost. Run it on a coordinator's
+    /// host.
+    #[command(after_help = "Examples:
+  # Issue new admin credentials, prompting for the shares
+  strongroom operator recover --config coordinator.toml --shares --dir admin")]
     Recover(recover::RecoverArgs),
-    /// Make void what an operator has, on open connections too (role admin)
+    /// Revoke a user's certificates, including on open connections (requires the admin role)
+    #[command(after_help = "Examples:
+  # Revoke a user's access
+  strongroom operator revoke bob")]
     Revoke(RevokeArgs),
-    /// List operators whose certificates the fleet has recorded, and open tokens
+    /// List users with recorded certificates or unused enrollment tokens
+    #[command(after_help = "Examples:
+  # List users and their roles
+  strongroom operator list")]
     List(ListArgs),
 }
 
 /// What an operator may do.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum RoleArg {
-    /// Reads everything, and restores with a key
+    /// Can read everything, and restore with a key
     Viewer,
-    /// Also holds points, clears findings and saves snapshots
+    /// Can also hold backups, clear findings and save snapshots
     Operator,
-    /// Also changes the fleet
+    /// Can also change the fleet
     Admin,
 }
 
 /// Arguments of `operator add`.
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// What it is called: lower-case letters, digits and hyphens
+    /// Name of the user: lowercase letters, digits and hyphens
     pub name: String,
-    /// What it may do
+    /// Role of the user
     #[arg(long)]
     pub role: RoleArg,
-    /// The name is enrolled already, and what it has becomes void when the token is used
+    /// Re-enroll an existing user. Their current certificates are revoked when the token is used
     #[arg(long)]
     pub again: bool,
-    /// How long the token can be used, as in 90s, 2h or 7d
+    /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = when::length_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub, which the token pins [default: that of the operator's directory]
+    /// The fleet's recovery.pub, to pin in the token [default: the one in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
@@ -70,8 +91,8 @@ pub struct AddArgs {
 pub struct EnrollArgs {
     #[command(flatten)]
     token: TokenText,
-    /// Directory for operator.toml and what it names: absent, empty, or this operator's own
-    /// [default: as of --operator-dir]
+    /// Directory for operator.toml and the credentials. It must be empty, not exist, or belong to
+    /// this user [default: the --operator-dir directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }
@@ -79,9 +100,10 @@ pub struct EnrollArgs {
 /// Arguments of `operator revoke`.
 #[derive(Debug, Args)]
 pub struct RevokeArgs {
-    /// Its name
+    /// Name of the user
     pub name: String,
-    /// Also where the fleet knows of nobody of that name: for a certificate that it never recorded
+    /// Revoke the name even if it is unknown, for a certificate that the coordinators never
+    /// recorded
     #[arg(long)]
     pub unlisted: bool,
 }
@@ -89,7 +111,7 @@ pub struct RevokeArgs {
 /// Arguments of `operator list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    /// Accept a possibly stale response from one coordinator, without a quorum
     #[arg(long)]
     pub stale: bool,
 }
@@ -125,9 +147,11 @@ async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
     let view = maker.make(&wanted, context).await?;
     context.screen.show(&view, |view| {
         format!(
-            "One-time token for {role} {}, until {}. Run where that person works:\n\n  {}\n\n\
-             Whoever has it can enrol in their place: send it by a way you trust. It is not shown \
-             again.\n",
+            "Created a one-time token for {role} {}. It expires at {}. On the user's machine, \
+             run:\n\n  \
+             {}\n\n\
+             Anyone with the token can enroll as this user, so send it over a secure channel.\n\
+             It is not shown again.\n",
             view.operator,
             view.expires,
             view.pasted()
@@ -138,7 +162,7 @@ async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
 async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<()> {
     let token = EnrolToken::from_text(&arguments.token.read()?)?;
     if token.kind != TokenKind::Operator {
-        return Err(CliError::usage("this token is for an agent")
+        return Err(CliError::usage("this token is for an agent, not a user")
             .with_remedy("use it with `strongroom agent enroll`"));
     }
     let directory = match arguments.dir {
@@ -180,9 +204,9 @@ async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<()> {
     context.screen.show(&view, |view| {
         let note = match view.was_known {
             true => "",
-            false => "note         the fleet had recorded no certificate of that name\n",
+            false => "note         no certificate was recorded for this name\n",
         };
-        format!("revoked      what operator {} has\n{note}", plain(&view.operator))
+        format!("revoked      all certificates of user {}\n{note}", plain(&view.operator))
     })
 }
 
@@ -203,7 +227,7 @@ fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> 
         return Ok(());
     }
     let alike = agent::meant(name, known).map(|alike| format!("did you mean {}? ", plain(alike)));
-    let words = format!("there is no operator {name:?}: nobody was revoked");
+    let words = format!("user {name:?} not found; nothing was revoked");
     Err(CliError::new(Code::NothingMatches, words).with_remedy(format!(
         "{}`strongroom operator list` shows the known users; to revoke a certificate that is neither listed nor \
          in the audit log, pass --unlisted",
@@ -251,7 +275,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let views: Vec<OperatorView> =
         parties.map(OperatorView::of_party).chain(invited.map(OperatorView::of_token)).collect();
     context.screen.show(&views, |views| {
-        let mut rows = Rows::new(&["NAME", "ROLE", "STATE", "SINCE", "ENDS"]);
+        let mut rows = Rows::new(&["NAME", "ROLE", "STATE", "SINCE", "EXPIRES"]);
         for view in views {
             let or_dash = |time: &Option<String>| {
                 views::local(time.as_deref().unwrap_or("-"), context.now.time_zone())

@@ -20,22 +20,45 @@ use crate::{operator, views, when};
 /// Verbs about acts that wait.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// List them
+    /// List pending changes
+    #[command(after_help = "Examples:
+  # List changes that are waiting for approval or for their delay to pass
+  strongroom pending list")]
     List(ListArgs),
-    /// Show one of policies or labels, with the points that would go
+    /// Show which backups a pending policy or label change would prune
+    #[command(after_help = "Examples:
+  # Review change 42
+  strongroom pending show 42
+
+  # Show its effect on one cluster
+  strongroom pending show 42 --cluster harbour")]
     Show(ShowArgs),
-    /// Approve one that another admin asked for (role admin)
+    /// Approve a change that another admin requested (requires the admin role)
+    #[command(after_help = "Examples:
+  # Approve change 42, which starts its delay
+  strongroom pending approve 42")]
     Approve(DecideArgs),
-    /// Cancel one (role admin)
+    /// Cancel a pending change (requires the admin role)
+    #[command(after_help = "Examples:
+  # Cancel change 42
+  strongroom pending cancel 42")]
     Cancel(DecideArgs),
-    /// Say how long such acts wait; a shorter wait is one itself (role admin)
+    /// Set the delay before approved changes take effect (requires the admin role)
+    ///
+    /// A longer delay applies immediately. Shortening the delay is itself a pending change.
+    #[command(after_help = "Examples:
+  # Wait five days after approval
+  strongroom pending delay 5d
+
+  # Wait three days, and permanently forbid delays under one day
+  strongroom pending delay 3d --floor")]
     Delay(DelayArgs),
 }
 
 /// Arguments of `pending list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    /// Accept a possibly stale response from one coordinator, without a quorum
     #[arg(long)]
     pub stale: bool,
 }
@@ -43,7 +66,7 @@ pub struct ListArgs {
 /// Arguments of `pending show`.
 #[derive(Debug, Args)]
 pub struct ShowArgs {
-    /// Its number
+    /// ID of the change, from `strongroom pending list`
     pub act: u64,
     #[command(flatten)]
     detail: Detail,
@@ -52,17 +75,17 @@ pub struct ShowArgs {
 /// Arguments of `pending approve` and `pending cancel`.
 #[derive(Debug, Args)]
 pub struct DecideArgs {
-    /// Its number
+    /// ID of the change, from `strongroom pending list`
     pub act: u64,
 }
 
 /// Arguments of `pending delay`.
 #[derive(Debug, Args)]
 pub struct DelayArgs {
-    /// How long, as in 24h or 5d
+    /// Delay, such as 24h or 5d
     #[arg(value_name = "TIME", value_parser = when::length_ms)]
     pub time: u64,
-    /// From now on never below a day; cannot be taken back
+    /// Permanently forbid delays shorter than one day. This cannot be undone
     #[arg(long)]
     pub floor: bool,
 }
@@ -99,16 +122,22 @@ pub(crate) async fn request(
         shorten_delay_ms,
     };
     let answer = client
-        .call("asking for it", |channel| {
+        .call("requesting the change", |channel| {
             let request = request.clone();
             async move { ActsClient::new(channel).request_act(request).await }
         })
         .await?;
     context.screen.show(&RequestedView { act: answer.act, copies }, |view| {
-        let copies = view.copies.as_deref().map(|of| copy_rows(of, context.now.time_zone())).unwrap_or_default();
+        let copies = view
+            .copies
+            .as_deref()
+            .map(|of| copy_rows(of, context.now.time_zone()))
+            .unwrap_or_default();
         format!(
-            "requested    act {}\nNothing is done yet: another admin says `strongroom pending approve \
-             {}`, and then it waits.\n{copies}",
+            "requested    change {}\n\
+             Nothing has changed yet. The delay starts when another admin runs `strongroom \
+             pending approve {}`.\n\
+             {copies}",
             view.act, view.act
         )
     })
@@ -116,7 +145,7 @@ pub(crate) async fn request(
 
 async fn waiting(client: &Arc<FleetClient>, stale: bool) -> Result<v1::ListWaitingActsResponse> {
     let listed = client
-        .call("listing what waits", |channel| async move {
+        .call("listing pending changes", |channel| async move {
             ActsClient::new(channel).list_waiting_acts(v1::ListWaitingActsRequest { stale }).await
         })
         .await;
@@ -171,7 +200,8 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
         acts: listed.acts.iter().map(ActView::from).collect(),
     };
     context.screen.show(&view, |view| {
-        let mut rows = Rows::new(&["ACT", "WHAT", "OF", "ASKED BY", "APPROVED BY", "DUE"]);
+        let mut rows =
+            Rows::new(&["ID", "CHANGE", "CLUSTER", "REQUESTED BY", "APPROVED BY", "DUE"]);
         for act in &view.acts {
             let dash = || "-".to_owned();
             rows.push([
@@ -184,17 +214,26 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
             ]);
         }
         let hours = view.delay_ms / 3_600_000;
-        let floor = if view.floor { ", never less than 24 h" } else { "" };
-        let frozen = if view.frozen { "; time is frozen: nothing is done" } else { "" };
-        let listed = if rows.is_empty() { "nothing waits\n".to_owned() } else { rows.render() };
+        let floor = if view.floor { " (minimum 24 h)" } else { "" };
+        let frozen =
+            if view.frozen { "; log time is frozen, so no change takes effect" } else { "" };
+        let listed =
+            if rows.is_empty() { "No pending changes.\n".to_owned() } else { rows.render() };
         let more = view.acts.iter().filter(|act| keeps_less(&act.what)).map(|act| {
             let is_alone = act.approved_by.is_none() && act.due.is_some();
-            let alone =
-                if is_alone { "; its admin is the only one, so it needs no approval" } else { "" };
-            format!("`strongroom pending show {}` names the points that would go{alone}\n", act.act)
+            let alone = if is_alone {
+                "; it needs no approval because there is only one admin"
+            } else {
+                ""
+            };
+            format!(
+                "Run `strongroom pending show {}` to list the backups that would be \
+                 pruned{alone}\n",
+                act.act
+            )
         });
         let more: String = more.collect();
-        format!("{listed}{more}an approved act waits {hours} h{floor}{frozen}\n")
+        format!("{listed}{more}Approved changes take effect after {hours} h{floor}{frozen}\n")
     })
 }
 
@@ -233,7 +272,7 @@ async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Res
         approve,
     };
     let answer = client
-        .call("deciding", |channel| {
+        .call("recording the decision", |channel| {
             let request = request.clone();
             async move { ActsClient::new(channel).decide_act(request).await }
         })
@@ -243,12 +282,13 @@ async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Res
     let diff = view.diff.as_ref().map(|diff| diff.describe(context.now.time_zone()) + "\n");
     context.screen.show(&view, |view| match &view.due {
         Some(due) => format!(
-            "{}approved     act {}, done on {due}\nUntil then `strongroom pending cancel {}`.\n",
+            "{}approved     change {}, takes effect at {due}\n\
+             To cancel it before then, run `strongroom pending cancel {}`.\n",
             diff.unwrap_or_default(),
             view.act,
             view.act
         ),
-        None => format!("cancelled    act {}\n", view.act),
+        None => format!("canceled     change {}\n", view.act),
     })
 }
 
@@ -257,8 +297,11 @@ async fn delay(arguments: &DelayArgs, context: &Context) -> Result<()> {
     let now = waiting(&client, false).await?;
     if arguments.time < now.delay_ms {
         if arguments.floor && !now.floor {
-            return Err(CliError::usage("a floor and a shorter wait at once").with_remedy(
-                "set the floor with the wait of now first, then ask for a shorter one",
+            return Err(CliError::usage(
+                "cannot set --floor and shorten the delay at the same time",
+            )
+            .with_remedy(
+                "set --floor with the current delay first, then request the shorter delay",
             ));
         }
         return request("", arguments.time, None, context).await;
@@ -269,7 +312,7 @@ async fn delay(arguments: &DelayArgs, context: &Context) -> Result<()> {
         floor: arguments.floor,
     };
     client
-        .call("setting the wait", |channel| {
+        .call("setting the delay", |channel| {
             let request = request.clone();
             async move { ActsClient::new(channel).set_act_delay(request).await }
         })
@@ -278,5 +321,7 @@ async fn delay(arguments: &DelayArgs, context: &Context) -> Result<()> {
         "delay_ms": arguments.time,
         "floor": arguments.floor || now.floor,
     });
-    context.screen.show(&view, |_| format!("acts wait    {} h\n", arguments.time / 3_600_000))
+    context.screen.show(&view, |_| {
+        format!("Approved changes now take effect after {} h\n", arguments.time / 3_600_000)
+    })
 }

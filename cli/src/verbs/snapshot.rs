@@ -33,7 +33,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::operator;
 use crate::out_file::OutFile;
-use crate::output::count;
+use crate::output::{count, is_wide};
 use crate::views::PlaceView;
 
 /// A leader that sends nothing for so long is given up: it may be paused, or cut off.
@@ -48,15 +48,45 @@ const PIECES_MAX: usize = 4;
 /// Verbs about snapshots of the coordinators.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Save the coordinators' state to a file (role operator)
+    /// Save the coordinators' state to a file (requires the operator role)
+    #[command(after_help = "Examples:
+  # Save the state and all backup data
+  strongroom snapshot save prod.snapshot --include-bundles
+
+  # Save only the state
+  strongroom snapshot save prod-state.snapshot")]
     Save(SaveArgs),
-    /// Check a saved snapshot and say what is in it; needs no coordinator
+    /// Verify a snapshot file and summarize its contents, without a coordinator
+    #[command(after_help = "Examples:
+  # Verify a snapshot
+  strongroom snapshot inspect prod.snapshot
+
+  # Include its Raft position and checksums
+  strongroom snapshot inspect prod.snapshot -o wide")]
     Inspect(InspectArgs),
-    /// Take a scheduled snapshot from where it lies; needs no coordinator
+    /// Download a scheduled snapshot from its directory or bucket, without a coordinator
+    #[command(after_help = "Examples:
+  # Download the newest scheduled snapshot
+  strongroom snapshot fetch prod.snapshot --config coordinator.toml")]
     Fetch(fetch::FetchArgs),
-    /// Bring a saved snapshot into an empty fleet, as a new generation (role admin)
+    /// Restore a snapshot into an empty fleet (requires the admin role)
+    ///
+    /// Create the empty fleet with `strongroom fleet init --from-snapshot`. The restored state
+    /// starts a new generation of the fleet.
+    #[command(after_help = "Examples:
+  # Restore a snapshot, prompting for the shares
+  strongroom snapshot restore prod.snapshot --shares
+
+  # Take missing bundles from an old disk
+  strongroom snapshot restore prod.snapshot --shares --bundles-from /mnt/old/data/bundles
+
+  # Cancel an unfinished restore
+  strongroom snapshot restore --abandon")]
     Restore(restore::RestoreArgs),
-    /// Say when the schedule last saved a good snapshot, and what stands in the way
+    /// Show the last successful scheduled snapshot and any problems
+    #[command(after_help = "Examples:
+  # Check that scheduled snapshots work
+  strongroom snapshot status")]
     Status,
 }
 
@@ -66,10 +96,10 @@ pub struct SaveArgs {
     /// The file to write.
     #[command(flatten)]
     pub to: OutFile,
-    /// Put every bundle into it, as sealed as they are
+    /// Include all bundles, which stay encrypted
     #[arg(long)]
     pub include_bundles: bool,
-    /// Take at most so many bytes per second; 0: as fast as it goes
+    /// Limit the download to this many bytes per second. 0 means unlimited
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     pub limit: u64,
 }
@@ -77,7 +107,7 @@ pub struct SaveArgs {
 /// Arguments of `snapshot inspect`.
 #[derive(Debug, Args)]
 pub struct InspectArgs {
-    /// The file
+    /// Snapshot file
     pub file: PathBuf,
 }
 
@@ -147,47 +177,61 @@ impl SnapshotView {
         }
     }
 
+    /// The Raft position and checksums, for `-o wide`.
+    fn describe_internals(&self) -> String {
+        format!(
+            "log      index {}, confirmed at {}, finalized at {}\nleader   node {} in term {}\n\
+             sha256   state {}\n         all   {}\n",
+            self.index,
+            self.confirmed_index,
+            self.sealed_index,
+            self.leader_id,
+            self.term,
+            self.state_sha256,
+            self.sums_sha256,
+        )
+    }
+
     fn describe(&self) -> String {
         let bundles = if self.includes_bundles {
             format!(
-                "{} in it, {}",
+                "{} included, {}",
                 count(self.bundles, "bundle"),
                 ByteCount::new(self.bundle_bytes)
             )
         } else {
-            "not in it: they stay with the coordinators".to_owned()
+            "not included; they remain on the coordinators".to_owned()
         };
         let audit = match (self.audit_head.number, self.audit_missing) {
             (0, _) => "no entries".to_owned(),
-            (last, 0) => format!("{}, all here and unchanged", count(last, "entry")),
-            (last, missing) => format!("{}, {missing} of them not here", count(last, "entry")),
+            (last, 0) => format!("{}, complete and intact", count(last, "entry")),
+            (last, missing) => format!("{}, {missing} of them missing", count(last, "entry")),
         };
         let verdict = match self.absent_bundles {
-            0 => "good".to_owned(),
+            0 => "intact".to_owned(),
             absent => format!(
-                "good, but no coordinator had {} that points need: those cannot be restored from it",
+                "intact, but missing {} that no coordinator had; the affected backups cannot be \
+                 restored from it",
                 count(absent, "bundle")
             ),
         };
+        let details = if is_wide() { self.describe_internals() } else { String::new() };
         format!(
-            "{}: {verdict}\nfleet    {} ({})\nlog      index {}, of {}\nleader   node {} in term {}, \
-             confirmed at {} and sealed at {}\nstate    {}, {}, {}, {}\naudit    {audit}\nbundles  {bundles}\n\
-             digests  state {}\n         all   {}\n",
+            "{}: {verdict}\n\
+             fleet    {} ({})\n\
+             time     {}\n\
+             state    {}, {}, {}, {}\n\
+             audit    {audit}\n\
+             bundles  {bundles}\n\
+             {details}",
             agent::shown::path(&self.file),
             agent::shown::plain(&self.fleet),
             self.fleet_id,
-            self.index,
             self.log_time,
-            self.leader_id,
-            self.term,
-            self.confirmed_index,
-            self.sealed_index,
             ByteCount::new(self.state_bytes),
             count(self.state.clusters, "cluster"),
-            count(self.state.points, "point"),
+            count(self.state.points, "backup"),
             count(self.state.bundles, "bundle"),
-            self.state_sha256,
-            self.sums_sha256,
         )
     }
 }
@@ -227,7 +271,7 @@ fn require_free(out: &Path) -> Result<()> {
         return Ok(());
     }
     Err(CliError::new(Code::AlreadyExists, format!("{} already exists", out.display()))
-        .with_remedy("choose another name, or move it away yourself"))
+        .with_remedy("choose a different name, or move the existing file"))
 }
 
 /// A name beside it that nobody can have put there before us.
@@ -261,7 +305,7 @@ async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
         let _ = std::fs::remove_file(&partial);
         retries += 1;
         context.screen.warn(&format!(
-            "the snapshot did not come to its end ({}: {}); saving it again through the new leader",
+            "the snapshot was interrupted ({}: {}); retrying with the new leader",
             error.code(),
             error.message()
         ));
@@ -278,10 +322,12 @@ async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
     };
     if let Err(error) = publish(&partial, out) {
         let _ = std::fs::remove_file(&partial);
-        return Err(CliError::io("name", out, &error));
+        return Err(CliError::io("create", out, &error));
     }
     let view = SnapshotView::of(out, proof.bytes, proof.summary, retries);
-    context.screen.show(&view, |view| format!("saved and read back\n{}", view.describe()))
+    context
+        .screen
+        .show(&view, |view| format!("Saved and verified the snapshot.\n{}", view.describe()))
 }
 
 fn publish(partial: &Path, out: &Path) -> std::io::Result<()> {
@@ -312,7 +358,7 @@ impl Incoming {
             return first;
         }
         let message = tokio::time::timeout(SILENCE_MAX, self.rest.message()).await;
-        let silent = |_| ApiError::new(Code::Unavailable, "the leader went silent");
+        let silent = |_| ApiError::new(Code::Unavailable, "timed out waiting for the leader");
         message.map_err(silent)?.map_err(ApiError::from)
     }
 }
@@ -356,7 +402,10 @@ async fn receive(
     let reading = async move {
         loop {
             let Some(message) = incoming.message().await? else {
-                return Err(ApiError::new(Code::Unavailable, "the leader stopped before the seal"));
+                return Err(ApiError::new(
+                    Code::Unavailable,
+                    "the leader stopped before the snapshot was complete",
+                ));
             };
             let Some(part) = message.part else { continue };
             let is_seal = matches!(part, Part::Seal(_));
@@ -405,5 +454,5 @@ fn write(path: &Path, mut parts: mpsc::Receiver<Part>) -> Result<Proof> {
             }
         }
     }
-    Err(CliError::new(Code::Unavailable, "the snapshot came without its end"))
+    Err(CliError::new(Code::Unavailable, "the snapshot stream ended early"))
 }

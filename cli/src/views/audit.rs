@@ -2,13 +2,14 @@
 //! fields: whatever says something of an entry is part of its hash, or follows from what is.
 
 use coordinator::audit::{Actor, AuditEntry, AuditHead, OperatorRole, Sender, Subject};
+use jiff::SignedDuration;
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::{LogIndex, LogTime, NodeId, Sequence};
 use serde::{Deserialize, Serialize};
 
 use super::id;
-use crate::output::Rows;
+use crate::output::{Rows, is_wide};
 use crate::when;
 
 /// A place in the log.
@@ -252,7 +253,7 @@ impl EntryView {
             (None, None) => {}
         }
         parts.extend(subject.node_id.map(|node| format!("node {node}")));
-        parts.extend(known(&subject.text).map(|text| readable(&text, zone)));
+        parts.extend(known(&display_text(&self.act, &subject.text, zone, is_wide())));
         if parts.is_empty() { "-".to_owned() } else { parts.join(" ") }
     }
 
@@ -265,19 +266,59 @@ impl EntryView {
     }
 }
 
-/// The log keeps moments as numbers, for ever; people read them as times.
-fn readable(text: &str, zone: &TimeZone) -> String {
-    let moment = text.strip_prefix("until ").and_then(|rest| rest.strip_suffix(" ms"));
-    match moment.and_then(|millis| millis.parse().ok()) {
-        Some(millis) => format!("until {}", when::local(LogTime::from_millis(millis), zone)),
-        None => text.to_owned(),
-    }
+/// Rewords an event's stored description for tables. The stored text is part of the hash chain, so
+/// JSON and exports keep it. Epochs and hashes are shown only if `wide` is set.
+fn display_text(action: &str, text: &str, zone: &TimeZone, wide: bool) -> String {
+    let millis = |prefix: &str, suffix: &str| -> Option<u64> {
+        text.strip_prefix(prefix)?.strip_suffix(suffix)?.parse().ok()
+    };
+    let duration = |millis: u64| {
+        format!("{:#}", SignedDuration::from_millis(i64::try_from(millis).unwrap_or(i64::MAX)))
+    };
+    let replace_prefix =
+        |old: &str, new: &str| text.strip_prefix(old).map(|rest| format!("{new}{rest}"));
+    let reworded = match action {
+        "open-agent-session" | "begin-restore" if !wide => Some(String::new()),
+        "finish-restore" if !wide => text.split(',').next().map(str::to_owned),
+        "finish-restore" => Some(text.replace("audit log before", "previous audit log")),
+        "hold-point" => millis("until ", " ms")
+            .map(|until| format!("until {}", when::local(LogTime::from_millis(until), zone))),
+        "remove-points" => Some(text.replacen(" point", " backup", 1)),
+        "end-voter-change" if text == "made" => Some("completed".to_owned()),
+        "end-voter-change" if text == "given up" => Some("canceled".to_owned()),
+        "raise-level" => replace_prefix("level ", "feature level "),
+        "rotate-authority" | "end-authority" => replace_prefix("authority ", "CA "),
+        "revoke" => replace_prefix("operator ", "user "),
+        "replace-wraps" => replace_prefix("of key bundle ", "key bundle "),
+        "begin-key-lineage" => Some(text.replace(" under ", ", signing key ")),
+        "order-key-rotation" | "record-key-rotation" => Some(
+            text.replace("kek", "cluster key")
+                .replace("dek", "data key")
+                .replace("order", "rotation"),
+        ),
+        "request-act" => millis("wait ", " ms and no longer")
+            .map(|delay| format!("shorten the delay to {}", duration(delay))),
+        "set-act-delay" => millis("wait ", " ms").map(|delay| format!("delay {}", duration(delay))),
+        "approve-act" | "cancel-act" | "perform-act" | "acknowledge-erasure" => {
+            replace_prefix("act ", "change ")
+        }
+        "apply-policy" | "label-cluster" => {
+            Some(text.replacen("withdraws act ", "replaces change ", 1).replacen(
+                "waits as act ",
+                "pending as change ",
+                1,
+            ))
+        }
+        _ => None,
+    };
+    reworded.unwrap_or_else(|| text.to_owned())
 }
 
 /// A table of entries.
 #[must_use]
 pub fn entry_rows(entries: &[EntryView], zone: &TimeZone) -> String {
-    let mut rows = Rows::new(&["NUMBER", "TIME", "WHO", "VIA", "ACT", "ABOUT", "OUTCOME"]);
+    let mut rows = Rows::new(&["NUMBER", "TIME", "ACTOR", "VIA", "ACTION", "SUBJECT", "OUTCOME"])
+        .wide_only(&["VIA"]);
     for entry in entries {
         rows.push([
             entry.number.to_string(),
@@ -297,10 +338,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn audit_moments_are_times_for_people() {
-        let utc = TimeZone::UTC;
-        assert_eq!(readable("until 1700000000123 ms", &utc), "until 2023-11-14 22:13:20");
-        assert_eq!(readable("until then", &utc), "until then");
+    fn stored_descriptions_are_reworded_for_tables() {
+        for (action, stored, expected) in [
+            ("hold-point", "until 1700000000123 ms", "until 2023-11-14 22:13:20"),
+            ("hold-point", "until then", "until then"),
+            ("remove-points", "2 points: 1-2", "2 backups: 1-2"),
+            ("approve-act", "act 7", "change 7"),
+            ("set-act-delay", "wait 86400000 ms", "delay 24h"),
+            ("apply-policy", "waits as act 7; all", "pending as change 7; all"),
+            ("register-cluster", "made", "made"),
+            ("open-agent-session", "epoch 3", ""),
+        ] {
+            assert_eq!(display_text(action, stored, &TimeZone::UTC, false), expected);
+        }
+        assert_eq!(display_text("open-agent-session", "epoch 3", &TimeZone::UTC, true), "epoch 3");
     }
 
     fn sample() -> EntryView {
@@ -349,7 +400,7 @@ mod tests {
     fn audit_rows_say_who_and_what() {
         let text = entry_rows(&[sample()], &TimeZone::UTC);
         let line = text.lines().nth(1).unwrap();
-        for part in ["7 ", "2023-11-14 22:13:20", "viewer ann", "node 2", "get-status", "@4 text"] {
+        for part in ["7 ", "2023-11-14 22:13:20", "viewer ann", "get-status", "@4 text"] {
             assert!(line.contains(part), "{part}: {line}");
         }
         assert!(line.ends_with("refused PERMISSION_DENIED 3 times"), "{line}");

@@ -15,23 +15,23 @@ use crate::error::{CliError, Result};
 /// Arguments of `agent rbac`.
 #[derive(Debug, Args)]
 pub struct RbacArgs {
-    /// The agent's config file, which says what it backs up; the cluster is asked by its
-    /// kubeconfig which kinds it serves
+    /// Agent config file. Its sources determine the permissions, and its kubeconfig is used for API
+    /// discovery
     #[arg(long, env = "STRONGROOM_CONFIG", value_name = "FILE")]
     pub config: PathBuf,
-    /// Another kubeconfig for that question [default: that of the config, or KUBECONFIG]
+    /// Kubeconfig for API discovery [default: the one in the agent config, or KUBECONFIG]
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// A source in the cluster that is meant, where there are several clusters
+    /// Source that selects the Kubernetes cluster, if the config covers several
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,
-    /// Name of the account, its role and its binding
+    /// Name of the ServiceAccount, its role and its role binding
     #[arg(long, value_name = "NAME", default_value = "strongroom-agent")]
     pub name: String,
-    /// Namespace of the account
+    /// Namespace of the ServiceAccount
     #[arg(long, value_name = "NAME", default_value = "strongroom")]
     pub namespace: String,
-    /// Also what a restore needs
+    /// Include the permissions that restores need
     #[arg(long)]
     pub restore: bool,
 }
@@ -56,12 +56,16 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
         guarded.map(|(name, of)| (name, of, of.connection(&config.sources))).collect();
     let of_neuvector =
         || guarded.iter().find(|(name, ..)| is_wanted(name)).map(|(.., of)| of.clone());
-    let own =
-        source.map(|source| source.connection.clone()).or_else(of_vault).or_else(of_neuvector).ok_or_else(|| {
+    let own = source
+        .map(|source| source.connection.clone())
+        .or_else(of_vault)
+        .or_else(of_neuvector)
+        .ok_or_else(|| {
             CliError::usage(
-                "the config has no such source of kind \"kubernetes\" or \"neuvector\", nor one with an app_binding",
+                "the config has no matching source of kind \"kubernetes\" or \"neuvector\", or \
+                 with an app_binding",
             )
-            .with_remedy("name one with --source")
+            .with_remedy("select a source with --source")
         })?;
     let connection = match &arguments.kubeconfig {
         Some(path) => Connection { kubeconfig: Some(path.clone()), context: None },
@@ -94,7 +98,10 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
     let mut text = String::new();
     for object in &objects {
         let yaml = serde_saphyr::to_string(object).map_err(|error| {
-            CliError::new(proto_types::Code::Internal, format!("no YAML: {error}"))
+            CliError::new(
+                proto_types::Code::Internal,
+                format!("cannot serialize the manifest as YAML: {error}"),
+            )
         })?;
         text.push_str(&format!("---\n{}\n", yaml.trim_end()));
     }
@@ -112,8 +119,8 @@ async fn of_objects(
     let policy = source.policy.resolve(api, kinds.catalog()).await?;
     for group in kinds.unread().filter(|group| policy.lists(group)) {
         context.screen.warn(&format!(
-            "the server behind {} does not answer: rights for its kinds are missing here; print them \
-             again when it does, or exclude the group",
+            "API group {} is unavailable, so its permissions are missing from the output; run \
+             this command again when it is available, or exclude the group",
             group.group
         ));
     }

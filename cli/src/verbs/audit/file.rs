@@ -122,17 +122,21 @@ fn export(
         if line.ends_with('\n') {
             return Ok(number);
         }
-        Err(damaged(path, format!("line {number} is cut short: this is no whole export")))
+        Err(damaged(path, format!("line {number} is truncated: the export is incomplete")))
     };
     next(&mut line)?;
     let opening: Opening = serde_json::from_str(&line)
         .ok()
         .filter(|opening: &Opening| opening.format == FORMAT)
-        .ok_or_else(|| damaged(path, "this is no export of an audit log, and no snapshot"))?;
+        .ok_or_else(|| damaged(path, "not an audit log export or a snapshot"))?;
     if opening.version != VERSION {
         return Err(CliError::new(
             Code::UnsupportedVersion,
-            format!("{}: version {}: use a newer strongroom", path.display(), opening.version),
+            format!(
+                "{}: unsupported export version {}; upgrade strongroom",
+                path.display(),
+                opening.version
+            ),
         ));
     }
     let mut at = AuditHead::first(opening.fleet_id);
@@ -140,7 +144,10 @@ fn export(
         let at_line = next(&mut line)?;
         if let Ok(End { end }) = serde_json::from_str(&line) {
             if end != PlaceView::from(at) || end != opening.head {
-                return Err(damaged(path, "it does not end with the entry that it says"));
+                return Err(damaged(
+                    path,
+                    "the last entry does not match the export's header and trailer",
+                ));
             }
             break;
         }
@@ -149,12 +156,12 @@ fn export(
         let entry = view.entry().filter(|entry| entry.number == at.number + 1);
         let linked = entry.map(|entry| at.link(&encode_audit_entry(&entry)));
         at = linked.filter(|linked| hex::encode(linked.hash) == view.hash).ok_or_else(|| {
-            damaged(path, format!("line {at_line}: entry {} was changed", view.number))
+            damaged(path, format!("line {at_line}: entry {} was modified", view.number))
         })?;
         each(&view);
     }
     if !reader.fill_buf().map_err(read_error(path))?.is_empty() {
-        return Err(damaged(path, "it goes on behind its end"));
+        return Err(damaged(path, "unexpected data after the end of the export"));
     }
     Ok(Loaded { head: opening.head, missing: 0, names: BTreeMap::new() })
 }
@@ -166,7 +173,7 @@ pub(super) fn refuse_existing(out: &Path) -> Result<()> {
     }
     let exists = format!("{} already exists", out.display());
     Err(CliError::new(Code::AlreadyExists, exists)
-        .with_remedy("choose another name, or move it away yourself"))
+        .with_remedy("choose a different name, or move the existing file"))
 }
 
 /// Writes an export, which is recomputed as it comes. Under its name it is whole, or not there.
@@ -181,7 +188,7 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(out: &Path, opening: &v1::ExportAuditOpening) -> Result<Self> {
-        let bad = || CliError::new(Code::Damaged, "the export's opening cannot be read");
+        let bad = || CliError::new(Code::Damaged, "the export's header is invalid");
         let fleet_id = FleetId::from_slice(&opening.fleet_id).map_err(|_| bad())?;
         let head = opening.head.as_ref().map(PlaceView::from).ok_or_else(bad)?;
         let mut partial = out.to_owned().into_os_string();
@@ -225,9 +232,10 @@ impl Writer {
         let linked = entry.map(|entry| self.at.link(&encode_audit_entry(&entry)));
         let linked = linked.filter(|linked| hex::encode(linked.hash) == view.hash);
         self.at = linked.ok_or_else(|| {
-            let what = format!("the coordinator sent an entry {} that does not fit", view.number);
+            let what =
+                format!("entry {} from the coordinator does not match the hash chain", view.number);
             CliError::new(Code::Damaged, what)
-                .with_remedy("ask another coordinator, and run `strongroom audit verify`")
+                .with_remedy("export from another coordinator, and run `strongroom audit verify`")
         })?;
         self.line(serde_json::to_string(&view))
     }
@@ -235,8 +243,8 @@ impl Writer {
     pub(super) fn finish(mut self) -> Result<PlaceView> {
         let end = PlaceView::from(self.at);
         if end.number != 0 && end != self.opening.head {
-            let what = format!("the log ended with entry {}, before its head", end.number);
-            return Err(CliError::new(Code::Unavailable, what).with_remedy("export it again"));
+            let what = format!("the export ended early, at entry {}", end.number);
+            return Err(CliError::new(Code::Unavailable, what).with_remedy("run the export again"));
         }
         let line = serde_json::to_string(&End { end: self.opening.head.clone() });
         self.line(line)?;
@@ -245,7 +253,7 @@ impl Writer {
         self.file.get_ref().sync_all().map_err(|error| failed(&error))?;
         // Never over a file that came meanwhile.
         std::fs::hard_link(&self.partial, &self.out)
-            .map_err(|error| CliError::io("name", &self.out, &error))?;
+            .map_err(|error| CliError::io("create", &self.out, &error))?;
         self.is_finished = true;
         Ok(self.opening.head.clone())
     }

@@ -19,75 +19,108 @@ use crate::{operator, views, when};
 
 /// Arguments of `cluster enroll`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Create an enrollment token for a cluster
+  strongroom cluster enroll harbour --label env=prod
+
+  # Create a token for a replacement agent
+  strongroom cluster enroll harbour --again
+
+  # Create tokens for a list of clusters
+  strongroom cluster enroll --file clusters.yaml --out tokens")]
 pub struct EnrollArgs {
-    /// Its name: lower-case letters, digits and hyphens
+    /// Name of the cluster: lowercase letters, digits and hyphens
     #[arg(required_unless_present = "file")]
     pub name: Option<String>,
-    /// A YAML list of clusters (`clusters:` of `name:` and `labels:`): makes tokens for those that are
-    /// not registered yet
+    /// Create tokens for all unregistered clusters in this YAML file, which has a `clusters:` list
+    /// with `name:` and `labels:`
     #[arg(long, value_name = "FILE", conflicts_with_all = ["name", "labels", "again"])]
     pub file: Option<PathBuf>,
-    /// With --file: a directory for the tokens, NAME.token each; those in it that are still good stay
+    /// With --file, write each token to NAME.token in this directory. Existing tokens that are
+    /// still valid are kept
     #[arg(long, value_name = "DIR", requires = "file", conflicts_with = "name")]
     pub out: Option<PathBuf>,
-    /// A label, for policies; separate several with commas, or repeat the flag
+    /// Label for retention policies to select. Separate several with commas, or repeat the flag
     #[arg(long = "label", value_name = "KEY=VALUE", conflicts_with = "again")]
     pub labels: Vec<String>,
-    /// It is registered already: its id and its points stay, and every certificate that its agents
-    /// have becomes void when the token is used
+    /// Re-enroll a registered cluster. It keeps its ID and backups. Its agents' current
+    /// certificates are revoked when the token is used
     #[arg(long)]
     pub again: bool,
-    /// How long the token can be used, as in 90s, 2h or 7d
+    /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = when::length_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub, which the token pins [default: that of the operator's directory]
+    /// The fleet's recovery.pub, to pin in the token [default: the one in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
 
 /// Arguments of `cluster revoke` and `cluster delete`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Revoke the certificates of a cluster's agents, and keep its backups
+  strongroom cluster revoke harbour
+
+  # Request the deletion of a cluster, its backups and its keys
+  strongroom cluster delete harbour")]
 pub struct RevokeArgs {
-    /// Its name
+    /// Name of the cluster
     pub name: String,
 }
 
 /// Verbs of `cluster token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenVerb {
-    /// Make one token by which agents of several new clusters enrol; each waits for approval
+    /// Create one enrollment token for several new clusters
+    ///
+    /// Each agent that uses the token waits for `strongroom cluster approve`.
+    #[command(after_help = "Examples:
+  # Allow up to 50 clusters to enroll within a week
+  strongroom cluster token create --count 50 --label env=edge")]
     Create(TokenArgs),
 }
 
 /// Arguments of `cluster token create`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// How many agents may enrol with it
+    /// Number of agents that can enroll with the token
     #[arg(long, value_name = "N")]
     pub count: u32,
-    /// A label that their clusters get; separate several with commas, or repeat the flag
+    /// Label for the enrolled clusters. Separate several with commas, or repeat the flag
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
-    /// How long it can be used, as in 90s, 2h or 7d
+    /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = when::length_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub, which the token pins [default: that of the operator's directory]
+    /// The fleet's recovery.pub, to pin in the token [default: the one in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }
 
 /// Arguments of `cluster pending`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # List the agents that are waiting for approval
+  strongroom cluster pending
+
+  # Include rejected agents
+  strongroom cluster pending --all")]
 pub struct PendingArgs {
-    /// Also those that were rejected
+    /// Include rejected agents
     #[arg(long)]
     pub all: bool,
 }
 
 /// Arguments of `cluster approve` and `cluster reject`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Approve a waiting agent
+  strongroom cluster approve edge-7
+
+  # Reject a waiting agent
+  strongroom cluster reject edge-8")]
 pub struct DecideArgs {
-    /// The name that it gave itself, or its id
+    /// Name or ID of the cluster, from `strongroom cluster pending`
     pub cluster: String,
 }
 
@@ -108,16 +141,20 @@ pub(super) async fn enroll(arguments: EnrollArgs, context: &Context) -> Result<(
         ..Wanted::default()
     };
     let view = maker.make(&wanted, context).await.map_err(|error| match error.code() {
-        Code::AlreadyExists if !wanted.again => error
-            .with_remedy("choose another name; for a new agent of that same cluster, add --again"),
+        Code::AlreadyExists if !wanted.again => error.with_remedy(
+            "choose a different name, or pass --again to enroll a new agent for the existing \
+                 cluster",
+        ),
         _ => error,
     })?;
     context.screen.show(&view, |view| {
         format!(
-            "One-time token for the agent of {}, until {}. Run where it will run:\n\n  {}\n\n\
-             Add --metrics-listen IP:9464 for Prometheus.\n\
-             Whoever has the token can enrol in its place: send it by a way you trust. It is not \
-             shown again.\n",
+            "Created a one-time token for the agent of {}. It expires at {}. On the agent's host, \
+             run:\n\n  \
+             {}\n\n\
+             Add --metrics-listen IP:9464 to serve Prometheus metrics.\n\
+             Anyone with the token can enroll as this agent, so send it over a secure channel.\n\
+             It is not shown again.\n",
             view.cluster,
             view.expires,
             view.pasted()
@@ -134,8 +171,10 @@ pub(super) async fn token(verb: TokenVerb, context: &Context) -> Result<()> {
     let view = maker.make(&wanted, context).await?;
     context.screen.show(&view, |view: &TokenView| {
         format!(
-            "Token for {}, until {}. Run where each will run:\n\n  {}\n\nEach waits until \
-             `strongroom cluster approve NAME`. The token is not shown again.\n",
+            "Created a token for {}. It expires at {}. On each agent's host, run:\n\n  \
+             {}\n\n\
+             Each agent waits until you run `strongroom cluster approve NAME`. The token is not \
+             shown again.\n",
             count(arguments.count, "agent"),
             view.expires,
             view.pasted()
@@ -155,8 +194,8 @@ pub(super) async fn revoke(arguments: RevokeArgs, context: &Context) -> Result<(
     let view = RevokedView { cluster: arguments.name, revoked: true };
     context.screen.show(&view, |view| {
         format!(
-            "revoked      what the agents of {} have\nagain with   strongroom cluster enroll {} \
-             --again\n",
+            "revoked      all agent certificates of {}\n\
+             To enroll an agent again, run `strongroom cluster enroll {} --again`.\n",
             view.cluster, view.cluster
         )
     })
@@ -199,9 +238,10 @@ pub(super) async fn pending(arguments: &PendingArgs, context: &Context) -> Resul
     let now = context.log_now();
     context.screen.show(&views, |views| {
         if views.is_empty() {
-            return "no agent waits for approval\n".to_owned();
+            return "No agents are waiting for approval.\n".to_owned();
         }
-        let mut rows = Rows::new(&["NAME", "WAITS", "LABELS", "SIGNING KEY", "TOKEN", "ID"]);
+        let mut rows = Rows::new(&["NAME", "WAITING", "LABELS", "SIGNING KEY", "TOKEN", "ID"])
+            .wide_only(&["TOKEN"]);
         for view in views {
             let labels: Vec<String> =
                 view.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -237,9 +277,9 @@ pub(super) async fn decide(arguments: DecideArgs, approve: bool, context: &Conte
             let named = named.ok_or_else(|| {
                 CliError::new(
                     Code::NothingMatches,
-                    format!("no agent called {:?} waits for approval", arguments.cluster),
+                    format!("no agent named {:?} is waiting for approval", arguments.cluster),
                 )
-                .with_remedy("`strongroom cluster pending` lists those that do")
+                .with_remedy("list the waiting agents with `strongroom cluster pending`")
             })?;
             named.cluster_id.to_vec()
         }
@@ -251,7 +291,7 @@ pub(super) async fn decide(arguments: DecideArgs, approve: bool, context: &Conte
         ..Default::default()
     };
     client
-        .call("deciding", |channel| {
+        .call("recording the decision", |channel| {
             let request = request.clone();
             async move { EnrolmentClient::new(channel).decide_enrolment(request).await }
         })

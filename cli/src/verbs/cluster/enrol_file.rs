@@ -50,7 +50,8 @@ fn read(path: &Path) -> Result<Vec<Entry>> {
         .map_err(|error| CliError::io("read", path, &error))?;
     let wrong = |why: String| {
         CliError::new(Code::InvalidConfig, format!("{}: {why}", shown::path(path))).with_remedy(
-            "write a list `clusters:` of `name:` and, where you want, `labels:` with text values",
+            "the file must contain a `clusters:` list; each entry has a `name:` and optional \
+             `labels:` with string values",
         )
     };
     // Without the lines around it: a file that was given by mistake may hold secrets.
@@ -60,7 +61,7 @@ fn read(path: &Path) -> Result<Vec<Entry>> {
     for entry in &file.clusters {
         check_cluster_name(&entry.name).map_err(|error| wrong(error.to_string()))?;
         if !names.insert(&entry.name) {
-            return Err(wrong(format!("the cluster {} stands twice", entry.name)));
+            return Err(wrong(format!("cluster {} is listed twice", entry.name)));
         }
     }
     Ok(file.clusters)
@@ -132,7 +133,7 @@ pub(super) async fn enroll(
         views.push(view);
     }
     context.screen.show(&views, |views| {
-        let mut rows = Rows::new(&["CLUSTER", "STATE", "UNTIL", "TOKEN"]);
+        let mut rows = Rows::new(&["CLUSTER", "STATE", "EXPIRES", "TOKEN"]);
         for view in views {
             let file = view.file.as_deref().map(shown::path);
             rows.push([
@@ -148,7 +149,10 @@ pub(super) async fn enroll(
                     .unwrap_or_else(|| "-".to_owned()),
             ]);
         }
-        format!("{}\nOn each: strongroom agent enroll TOKEN --dir DIR\n", rows.render_unbroken())
+        format!(
+            "{}\nOn each agent's host, run: strongroom agent enroll TOKEN --dir DIR\n",
+            rows.render_unbroken()
+        )
     })
 }
 
@@ -174,7 +178,7 @@ mod tests {
         assert_eq!(said(good).unwrap(), expected);
         for (text, part) in [
             ("clusters:\n  - name: No!\n", "No!"),
-            ("clusters:\n  - name: a\n  - name: a\n", "stands twice"),
+            ("clusters:\n  - name: a\n  - name: a\n", "listed twice"),
             ("clusters:\n  - name: a\n    label: {}\n", "label"),
             ("clusters: [", "clusters.yaml"),
         ] {

@@ -18,10 +18,13 @@ use crate::{operator, verbs};
 
 /// Arguments of `cluster erased`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Check that a deleted cluster's keys are erased everywhere
+  strongroom cluster erased harbour")]
 pub struct ErasedArgs {
-    /// Only clusters of this name
+    /// Show only deleted clusters with this name
     pub name: Option<String>,
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    /// Accept a possibly stale response from one coordinator, without a quorum
     #[arg(long)]
     pub stale: bool,
 }
@@ -125,18 +128,26 @@ fn copy(what: &'static str, entry: &EntryView) -> Option<CopyView> {
 /// A table of copies; says so where there is none.
 pub(crate) fn copy_rows(copies: &[CopyView], zone: &jiff::tz::TimeZone) -> String {
     if copies.is_empty() {
-        return "no snapshot with bundles and no export is known to hold its keys\n".to_owned();
+        return "No known export or snapshot with bundles contains the cluster's keys.\n"
+            .to_owned();
     }
-    let mut rows = Rows::new(&["COPY", "MADE", "BY", "OF"]);
+    let mut rows = Rows::new(&["COPY", "CREATED", "BY", "SUBJECT"]);
     for copy in copies {
         let made = crate::views::local(&copy.time, zone);
-        rows.push([copy.what.to_owned(), made, plain(&copy.by), plain(&copy.of)]);
+        // JSON keeps the API's term.
+        let subject = match copy.of.strip_prefix("point ") {
+            Some(sequence) => format!("backup {sequence}"),
+            None => copy.of.clone(),
+        };
+        rows.push([copy.what.to_owned(), made, plain(&copy.by), plain(&subject)]);
     }
     // The audit log does not say which of these were saved with bundles.
     let is_scheduled = copies.iter().any(|copy| copy.what == "scheduled-snapshot");
-    let unless = "a scheduled snapshot holds no keys where [snapshots] leaves out the bundles\n";
+    let unless = "A scheduled snapshot contains no keys if [snapshots] excludes bundles.\n";
     format!(
-        "made while the keys were there; whoever has one of these and a key can open it:\n{}{}",
+        "These copies may contain the cluster's keys. Anyone with a copy and a matching key can \
+         decrypt it:\n\
+         {}{}",
         rows.render(),
         if is_scheduled { unless } else { "" }
     )
@@ -175,7 +186,7 @@ pub(super) async fn run(arguments: &ErasedArgs, context: &Context) -> Result<()>
     }
     context.screen.show(&all, |all| {
         if all.is_empty() {
-            return "no keys were erased\n".to_owned();
+            return "No erased clusters found.\n".to_owned();
         }
         all.iter()
             .map(|view| describe(view, context.now.time_zone()))
@@ -186,7 +197,7 @@ pub(super) async fn run(arguments: &ErasedArgs, context: &Context) -> Result<()>
 
 fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
     let mut text = format!(
-        "{} ({})\nerased       {}, asked for by {}, approved by {}\n",
+        "{} ({})\nerased       {}, requested by {}, approved by {}\n",
         plain(&view.cluster),
         view.cluster_id,
         view.erased,
@@ -195,15 +206,18 @@ fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
     );
     for node in &view.nodes {
         let said = match (node.state, &node.since) {
-            (_, Some(since)) => format!("nothing is left, since {since}"),
-            ("removed", _) => "removed from the fleet without a word: destroy its disk".to_owned(),
-            _ => "has not said so yet".to_owned(),
+            (_, Some(since)) => format!("erasure confirmed at {since}"),
+            ("removed", _) => {
+                "removed from the fleet before it confirmed the erasure; destroy its disk"
+                    .to_owned()
+            }
+            _ => "erasure not confirmed yet".to_owned(),
         };
         text.push_str(&format!("node {:<8}{said}\n", node.node_id));
     }
     if view.objects_left > 0 {
         text.push_str(&format!(
-            "bucket       {} still there\n",
+            "bucket       {} not deleted yet\n",
             count(view.objects_left, "object")
         ));
     }
@@ -215,8 +229,8 @@ pub(super) async fn delete(name: &str, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
     let clusters = listing::clusters(&client, false).await?;
     let cluster = clusters.iter().find(|cluster| cluster.name == name).ok_or_else(|| {
-        CliError::new(proto_types::Code::ClusterNotFound, format!("there is no cluster {name:?}"))
-            .with_remedy("`strongroom cluster list` shows those there are")
+        CliError::new(proto_types::Code::ClusterNotFound, format!("cluster {name:?} not found"))
+            .with_remedy("list the clusters with `strongroom cluster list`")
     })?;
     let id = hex::encode(&cluster.cluster_id);
     let copies = copies(&client, &id, cluster.registered_ms, 0).await?;

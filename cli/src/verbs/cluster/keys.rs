@@ -17,28 +17,40 @@ use crate::operator;
 
 /// Arguments of `cluster rotate-kek` and `cluster rotate-dek`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Rotate the cluster key with the next backup
+  strongroom cluster rotate-kek harbour
+
+  # Encrypt new data with a new data key
+  strongroom cluster rotate-dek harbour")]
 pub struct RotateArgs {
-    /// The cluster
+    /// Name of the cluster
     pub name: String,
 }
 
 /// Arguments of `cluster approve-lineage`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Approve the key that `strongroom agent keys` prints on the cluster
+  strongroom cluster approve-lineage harbour --fingerprint FINGERPRINT")]
 pub struct ApproveArgs {
-    /// The cluster
+    /// Name of the cluster
     pub name: String,
-    /// Fingerprint of the new signing key, as `strongroom agent keys` prints it on the cluster
+    /// Fingerprint of the new signing key, from `strongroom agent keys` on the cluster
     #[arg(long, value_name = "HEX")]
     pub fingerprint: String,
 }
 
 /// Arguments of `cluster pin`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Pin the key that `strongroom agent keys` prints on the cluster
+  strongroom cluster pin harbour --fingerprint FINGERPRINT")]
 pub struct PinArgs {
-    /// The cluster
+    /// Name of the cluster
     pub name: String,
-    /// Fingerprint of its signing key, as `strongroom agent enroll` or `agent keys` prints it on the cluster. One
-    /// that was copied from the fleet proves nothing
+    /// Fingerprint of the signing key, from `strongroom agent enroll` or `strongroom agent keys` on
+    /// the cluster. Do not copy it from the coordinators, because that verifies nothing
     #[arg(long, value_name = "HEX")]
     pub fingerprint: String,
 }
@@ -63,7 +75,7 @@ pub(super) async fn rotate(arguments: &RotateArgs, kek: bool, context: &Context)
         dek: !kek,
     };
     let answer = client
-        .call("asking for another key", |channel| {
+        .call("requesting the key rotation", |channel| {
             let request = request.clone();
             async move { KeysClient::new(channel).order_keys(request).await }
         })
@@ -74,11 +86,10 @@ pub(super) async fn rotate(arguments: &RotateArgs, kek: bool, context: &Context)
     let key = if kek { "kek" } else { "dek" };
     let view = OrderedView { cluster: arguments.name.clone(), key, order, done };
     context.screen.show(&view, |view| {
-        let what = if kek { "KEK" } else { "data key" };
+        let what = if kek { "cluster key" } else { "data key" };
         format!(
-            "ordered      {}: its agent takes a new {what} with its next backup (order {})\n",
-            plain(&view.cluster),
-            view.order
+            "requested    {}: the agent switches to a new {what} with its next backup\n",
+            plain(&view.cluster)
         )
     })
 }
@@ -101,11 +112,11 @@ async fn compared(
     let answer = listing::keys(client, false).await?;
     let found = answer.clusters.into_iter().filter_map(|keys| keys.cluster);
     let cluster = found.into_iter().find(|cluster| cluster.name == name).ok_or_else(|| {
-        CliError::new(Code::ClusterNotFound, format!("the fleet has no cluster {}", plain(name)))
-            .with_remedy("`strongroom cluster list` lists them")
+        CliError::new(Code::ClusterNotFound, format!("cluster {} not found", plain(name)))
+            .with_remedy("list the clusters with `strongroom cluster list`")
     })?;
     let internal = |error: proto_types::ParseIdError| {
-        CliError::new(Code::Internal, format!("the fleet's answer makes no sense: {error}"))
+        CliError::new(Code::Internal, format!("invalid response from the coordinator: {error}"))
     };
     let key = SigningPublicKey::from_slice(&cluster.signing_key).map_err(internal)?;
     let id = ClusterId::from_slice(&cluster.cluster_id).map_err(internal)?;
@@ -114,13 +125,14 @@ async fn compared(
         return Err(CliError::new(
             Code::WrongKey,
             format!(
-                "cluster {} signs with a key of fingerprint {fingerprint}, not with the one given",
+                "the signing key of cluster {} has fingerprint {fingerprint}, which does not \
+                 match --fingerprint",
                 plain(&cluster.name)
             ),
         )
         .with_remedy(
-            "ask again what `strongroom agent keys` prints on the cluster; if it is not this one, \
-             somebody else acts as its agent: approve and pin nothing",
+            "check the output of `strongroom agent keys` on the cluster; if it differs from this \
+             fingerprint, someone is impersonating the agent, so do not approve or pin the key",
         ));
     }
     Ok((cluster, id, key))
@@ -142,7 +154,11 @@ pub(super) async fn pin(arguments: &PinArgs, context: &Context) -> Result<()> {
     heads.save()?;
     let (signing_key, fingerprint) = (key.to_string(), key.fingerprint().to_string());
     context.screen.show(&PinnedView { cluster: cluster.name, signing_key, fingerprint }, |view| {
-        format!("pinned here: cluster {} signs with {}\n", plain(&view.cluster), view.fingerprint)
+        format!(
+            "pinned on this machine: cluster {} signs with {}\n",
+            plain(&view.cluster),
+            view.fingerprint
+        )
     })
 }
 
@@ -170,9 +186,10 @@ pub(super) async fn approve(arguments: &ApproveArgs, context: &Context) -> Resul
         approved: answer.approved,
     };
     context.screen.show(&view, |view| {
-        let what = if view.approved { "approved" } else { "approved before" };
+        let what = if view.approved { "approved" } else { "already approved" };
         format!(
-            "{what}: cluster {} signs with {}\npoints from the next one on can be proved\n",
+            "{what}: cluster {} signs with {}\n\
+             Backups can be complete again, starting with the next one.\n",
             plain(&view.cluster),
             view.fingerprint
         )

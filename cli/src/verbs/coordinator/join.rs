@@ -22,7 +22,7 @@ use crate::unit::Server;
 /// Arguments of `coordinator join`.
 #[derive(Args)]
 pub struct JoinArgs {
-    /// What `strongroom node token` printed
+    /// Join token from `strongroom node token`
     #[arg(
         value_name = "TOKEN",
         env = "STRONGROOM_JOIN_TOKEN",
@@ -30,28 +30,29 @@ pub struct JoinArgs {
         conflicts_with = "token_file"
     )]
     pub token: Option<String>,
-    /// A file with the token, which nobody sees in a list of processes
+    /// Read the token from a file, which keeps it out of the process list
     #[arg(long, value_name = "FILE", env = "STRONGROOM_JOIN_TOKEN_FILE")]
     pub token_file: Option<PathBuf>,
-    /// Directory for the coordinator's files: absent, or empty
+    /// Directory for the coordinator's files. It must be empty or not exist
     #[arg(long, value_name = "DIR", env = "STRONGROOM_JOIN_DIR")]
     pub dir: PathBuf,
-    /// Where it listens
+    /// Address to listen on
     #[arg(long, value_name = "HOST:PORT", env = "STRONGROOM_JOIN_LISTEN")]
     pub listen: String,
-    /// Where others reach it; must be the token's address [default: the token's]
+    /// Address at which others reach the coordinator. It must match the token [default: the address
+    /// in the token]
     #[arg(long, value_name = "HOST:PORT", env = "STRONGROOM_JOIN_ADVERTISE")]
     pub advertise: Option<String>,
-    /// Where it serves /metrics, plain HTTP [default: nowhere]
+    /// Address on which to serve /metrics over plain HTTP [default: disabled]
     #[arg(long, value_name = "HOST:PORT", env = "STRONGROOM_JOIN_METRICS_LISTEN")]
     pub metrics_listen: Option<String>,
-    /// Where it keeps everything [default: data in --dir]
+    /// Data directory [default: `data` in --dir]
     #[arg(long, value_name = "DIR", env = "STRONGROOM_JOIN_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Run the coordinator afterwards, also when it had joined before: for containers
+    /// Run the coordinator afterwards, even if it has already joined. Intended for containers
     #[arg(long, env = "STRONGROOM_JOIN_RUN")]
     pub run: bool,
-    /// Also stop when standard input ends
+    /// Also stop when standard input is closed
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
 }
@@ -95,8 +96,10 @@ pub(super) async fn run(arguments: JoinArgs, context: &Context) -> Result<()> {
         }
     } else {
         let token = token.ok_or_else(|| {
-            CliError::usage("a join token is missing")
-                .with_remedy("give what `strongroom node token` printed, or --token-file FILE")
+            CliError::usage("missing join token").with_remedy(
+                "pass the token from `strongroom node token` as an argument, or with \
+                     --token-file FILE",
+            )
         })?;
         // Whether others can connect to it is the token's business, unless said here.
         let address = match &arguments.advertise {
@@ -151,13 +154,13 @@ fn already(path: &std::path::Path, token: Option<&JoinToken>) -> Result<Config> 
         return Err(CliError::new(
             Code::WrongFleet,
             format!(
-                "{} is of a coordinator of fleet {}, the token of fleet {}",
+                "{} belongs to a coordinator of fleet {}, but the token is for fleet {}",
                 shown::path(path),
                 config.fleet.id.short(),
                 token.fleet.short()
             ),
         )
-        .with_remedy("choose another directory for a coordinator of another fleet"));
+        .with_remedy("pass a different --dir for a coordinator of a different fleet"));
     }
     Ok(config)
 }
@@ -166,14 +169,19 @@ impl JoinedView {
     fn describe(&self) -> String {
         let Self { node_id, name, fleet, config, already, settings } = self;
         let start = Server::Coordinator.start(config);
-        let done = if *already { "has joined before" } else { "joined" };
+        let done = if *already { "has already joined" } else { "joined" };
         let settings = match settings.is_empty() {
             true => String::new(),
-            false => format!(" Its config has the fleet's [{}].", settings.join("], [")),
+            false => format!(
+                " Copied these config sections from the fleet: [{}].",
+                settings.join("], [")
+            ),
         };
         format!(
-            "{name} {done}: node {node_id} of fleet {fleet}.{settings} Start it with\n  \
-             {start}\nand let it vote with\n  \
+            "{name} {done} as node {node_id} of fleet {fleet}.{settings}\n\
+             Start the coordinator:\n  \
+             {start}\n\
+             Then promote it to a voter:\n  \
              strongroom node promote {name}\n"
         )
     }

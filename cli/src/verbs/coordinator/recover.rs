@@ -22,13 +22,13 @@ use crate::when;
 /// Arguments of `coordinator recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Its config file
+    /// Coordinator config file
     #[arg(long, env = "STRONGROOM_CONFIG", value_name = "FILE")]
     pub config: PathBuf,
-    /// Make this coordinator the only voter: when a majority is lost for good, and only then
+    /// Make this coordinator the only voter. Use this only if quorum is permanently lost
     #[arg(long, required = true)]
     pub force_single: bool,
-    /// Do not ask: the name of this coordinator, as its config has it
+    /// Skip the confirmation prompt by passing this coordinator's name from its config
     #[arg(long, value_name = "NAME")]
     pub yes_i_lost_the_others: Option<String>,
 }
@@ -36,10 +36,10 @@ pub struct RecoverArgs {
 /// Arguments of `coordinator move`.
 #[derive(Debug, Args)]
 pub struct MoveArgs {
-    /// Its config file
+    /// Coordinator config file
     #[arg(long, env = "STRONGROOM_CONFIG", value_name = "FILE")]
     pub config: PathBuf,
-    /// Where the other coordinators reach it from now on
+    /// New address at which the other coordinators reach this one
     #[arg(long, value_name = "HOST:PORT", value_parser = reachable)]
     pub address: String,
 }
@@ -84,11 +84,12 @@ pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Resul
         return Err(CliError::new(
             Code::Conflict,
             format!(
-                "a majority is there: {} answers. Nothing is lost, and nothing was changed",
+                "recovery is not needed: a quorum is available (node {} responded). Nothing was \
+                 changed",
                 nodes.join(", ")
             ),
         )
-        .with_remedy("start this coordinator as usual; `strongroom status` shows the fleet"));
+        .with_remedy("start this coordinator as usual, then check `strongroom status`"));
     }
     for line in warning(&plan, &there, context) {
         match context.screen.is_json() {
@@ -105,7 +106,7 @@ pub(super) async fn recover(arguments: &RecoverArgs, context: &Context) -> Resul
             Code::Conflict,
             format!("{:?} is not the name of this coordinator: nothing was changed", typed.trim()),
         )
-        .with_remedy("run it again and give the name exactly, if you mean it"));
+        .with_remedy("to confirm the recovery, run the command again and enter the exact name"));
     }
     let index = force(&config, &context.env, &plan).await?;
     show(&plan, Some(index.get()), context)
@@ -116,17 +117,16 @@ const ANSWER_BYTES_MAX: u64 = 1024;
 
 async fn ask(plan: &Plan, context: &Context) -> Result<String> {
     context.screen.note(&format!(
-        "type the name of this coordinator ({}) to go on:",
+        "To continue, type the name of this coordinator ({}):",
         plain(&plan.member.name)
     ));
     let reading = context.env.blocking("ask", || {
         let mut line = String::new();
         std::io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut line).map(|_| line)
     });
-    reading
-        .await
-        .map_err(|error| CliError::new(Code::Internal, error.to_string()))?
-        .map_err(|error| CliError::new(Code::LocalIo, format!("cannot read an answer: {error}")))
+    reading.await.map_err(|error| CliError::new(Code::Internal, error.to_string()))?.map_err(
+        |error| CliError::new(Code::LocalIo, format!("cannot read the confirmation: {error}")),
+    )
 }
 
 /// What a person has to know before they say yes.
@@ -140,13 +140,15 @@ fn warning(plan: &Plan, there: &[Answering], context: &Context) -> Vec<String> {
         .collect();
     let mut lines = vec![
         format!(
-            "{} (node {}) would be the only coordinator of the fleet. For ever removed: {}.",
+            "{} (node {}) will become the fleet's only coordinator. These will be permanently \
+             removed: {}.",
             plain(&plan.member.name),
             plan.node,
             others.join(", ")
         ),
         format!(
-            "Its log ends at index {}, {}. Whatever the others acknowledged after that is lost.",
+            "Its log ends at index {} ({}). Any later writes that the others acknowledged will be \
+             lost.",
             plan.last_index,
             when::local(plan.log_time, context.now.time_zone())
         ),
@@ -154,14 +156,14 @@ fn warning(plan: &Plan, there: &[Answering], context: &Context) -> Vec<String> {
     let forced = plan.last_index.get().saturating_sub(plan.committed_index.get());
     if forced > 0 {
         lines.push(format!(
-            "Its last {} not known to be committed, and become so.",
+            "Its last {} not known to be committed, and will be treated as committed.",
             if forced == 1 { "entry is".to_owned() } else { format!("{forced} entries are") }
         ));
     }
     if plan.lost_bundles > 0 {
         lines.push(format!(
-            "It lacks {}: {} of {} recovery points will not restore in full, unless their bundles \
-             are found on an old disk.",
+            "It is missing {}: {} of {} backups cannot be fully restored unless you find their \
+             bundles on an old disk.",
             count(plan.lost_bundles, "bundle"),
             plan.lost_points,
             plan.points
@@ -170,16 +172,20 @@ fn warning(plan: &Plan, there: &[Answering], context: &Context) -> Vec<String> {
     for other in there {
         let better = (other.term, other.last_index) > (plan.last_term, plan.last_index.get());
         lines.push(format!(
-            "Node {} still answers, with a log that ends at index {} of term {}: {}",
+            "Node {} is still running, and its log ends at index {} in term {}: {}",
             other.node,
             other.last_index,
             other.term,
-            if better { "recover that one instead, it has more." } else { "stop and wipe it." }
+            if better {
+                "recover that node instead, because its log is newer."
+            } else {
+                "stop and wipe it."
+            }
         ));
     }
     lines.push(
-        "If any of the others comes back with its old disk and cannot reach this one, there are two \
-         fleets: make sure that they stay off."
+        "Make sure that the other coordinators stay shut down. If one restarts with its old disk \
+         and cannot reach this one, you will have two fleets (split brain)."
             .to_owned(),
     );
     lines
@@ -201,12 +207,12 @@ fn show(plan: &Plan, index: Option<u64>, context: &Context) -> Result<()> {
     context.screen.show(&view, |view| {
         if view.recovered {
             format!(
-                "{} is the only voter now: start it, add new coordinators with `strongroom node \
-                 token`, and look at `strongroom finding list`\n",
+                "{} is now the only voter. Start it, add coordinators with `strongroom node \
+                 token`, and check `strongroom finding list`.\n",
                 plain(&view.name)
             )
         } else {
-            format!("{} is the only voter already: start it\n", plain(&view.name))
+            format!("{} is already the only voter. Start it as usual.\n", plain(&view.name))
         }
     })
 }
@@ -221,8 +227,8 @@ pub(super) async fn relocate(arguments: &MoveArgs, context: &Context) -> Result<
     });
     context.screen.show(&view, |_| {
         format!(
-            "the fleet looks for {} at {} from now on: write that into `listen` of its config, and \
-             start it there\n",
+            "The address of {} is now {}. Set `listen` in its config to this address, then start \
+             it there.\n",
             plain(&config.name),
             plain(&arguments.address)
         )

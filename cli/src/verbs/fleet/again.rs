@@ -29,13 +29,14 @@ pub(super) fn seed(found: &Usable, snapshot: &Path, recovery: &Recovery) -> Resu
         CliError::new(
             Code::InvalidConfig,
             format!(
-                "{} holds no certificate authority: its fleet was not founded by `fleet init`",
+                "{} contains no CA because its fleet was not initialized with `strongroom fleet \
+                 init`",
                 shown::path(snapshot)
             ),
         )
         .with_remedy(
-            "set the first coordinator up as the lost ones were, with the same fleet id and \
-             certificates of the same authority, then restore the snapshot",
+            "configure the first coordinator like the lost ones, with the same fleet ID and \
+             certificates from the same CA, then restore the snapshot",
         )
     })?;
     let names = bundle::read_authority_names(&authority.sealed_root_key)
@@ -78,13 +79,15 @@ pub(super) async fn require_lost(
     Err(CliError::new(
         Code::Conflict,
         format!(
-            "the fleet is not lost: a majority of its coordinators runs, {}. Nothing was founded",
+            "the fleet is not lost: a quorum of its coordinators is still running: {}. Nothing \
+             was initialized",
             there.join(", ")
         ),
     )
     .with_remedy(
-        "for one that is lost, remove it and let a new one join: `strongroom node remove`, `node token`, \
-         with one of these addresses in operator.toml; --trial founds a second fleet all the same",
+        "to replace a single lost coordinator, put one of these addresses in operator.toml and \
+         run `strongroom node remove` and `strongroom node token`; to initialize a second fleet \
+         for a test, pass --trial",
     ))
 }
 

@@ -22,19 +22,34 @@ use crate::{operator, views};
 /// Verbs about the fleet's certificate authority.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show it, and who still needs the one before
+    /// Show the current CA and the clients that still depend on the previous one
+    #[command(after_help = "Examples:
+  # Check the progress of a CA rotation
+  strongroom fleet authority status")]
     Status,
-    /// Let another one follow, with the recovery key; coordinators, agents and operators move on by
-    /// themselves (role admin)
+    /// Rotate the CA (requires the admin role)
+    ///
+    /// You need the recovery key. Coordinators, agents and users switch to the new CA
+    /// automatically. The previous CA stays trusted until you run `strongroom fleet authority end`.
+    #[command(after_help = "Examples:
+  # Replace the root and intermediate CA, prompting for the shares
+  strongroom fleet authority rotate --shares
+
+  # Replace only the intermediate CA, before it expires
+  strongroom fleet authority rotate --keep-root --shares")]
     Rotate(RotateArgs),
-    /// End the one before: what it certified counts no more (role admin)
+    /// Retire the previous CA and stop trusting its certificates (requires the admin role)
+    #[command(after_help = "Examples:
+  # Finish a CA rotation
+  strongroom fleet authority end")]
     End(EndArgs),
 }
 
 /// Arguments of `fleet authority rotate`.
 #[derive(Debug, Args)]
 pub struct RotateArgs {
-    /// Change only what the coordinators hold, as when it nears its end; not enough where it was stolen
+    /// Replace only the coordinators' intermediate CA, for example before it expires. This is not
+    /// enough if the CA was compromised
     #[arg(long)]
     pub keep_root: bool,
     #[command(flatten)]
@@ -44,7 +59,8 @@ pub struct RotateArgs {
 /// Arguments of `fleet authority end`.
 #[derive(Debug, Args)]
 pub struct EndArgs {
-    /// Although agents or operators have nothing newer: each of them will need a new token
+    /// Retire the CA even if agents or users still depend on it. Each of them will need a new
+    /// enrollment token
     #[arg(long)]
     pub leave_behind: bool,
 }
@@ -89,9 +105,9 @@ async fn ask(client: &Arc<FleetClient>) -> Result<v1::GetAuthorityResponse> {
     if said.root.is_empty() {
         return Err(CliError::new(
             Code::InvalidConfig,
-            "this fleet has its certificates from elsewhere",
+            "this fleet's certificates are issued by an external CA",
         )
-        .with_remedy("change them where they are made"));
+        .with_remedy("rotate them with the tool that issued them"));
     }
     Ok(said)
 }
@@ -125,19 +141,23 @@ async fn status(context: &Context) -> Result<()> {
     }
     context.screen.show(&view, |view| {
         let mut text = format!(
-            "authority    {}, until {}\nroot         {}\n",
+            "CA           number {}, expires {}\nroot         {}\n",
             view.number, view.ends, view.root
         );
         if !view.overlaps {
             return text;
         }
         let since = view.since.as_deref().unwrap_or_default();
-        text.push_str(&format!("overlaps     with the one before, since {since}\n"));
+        text.push_str(&format!("previous CA  still trusted; the rotation started at {since}\n"));
         for left in &view.left {
-            text.push_str(&format!("needs it     {} {}\n", left.kind, plain(&left.name)));
+            let kind = if left.kind == "operator" { "user" } else { left.kind.as_str() };
+            text.push_str(&format!("used by      {kind} {}\n", plain(&left.name)));
         }
         if view.left.is_empty() {
-            text.push_str("everybody known has moved on: `strongroom fleet authority end`\n");
+            text.push_str(
+                "All known clients use the new CA. To finish, run `strongroom fleet authority \
+                 end`.\n",
+            );
         }
         text
     })
@@ -149,12 +169,21 @@ async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
     let known = listing::keys(&client, false).await?;
     let said = ask(&client).await?;
     if said.former.last().is_some_and(|former| !former.ended) {
-        return Err(CliError::new(Code::Conflict, "the authority before this one still counts")
-            .with_remedy("`strongroom fleet authority status` shows who needs it; then end it"));
+        return Err(CliError::new(
+            Code::Conflict,
+            "cannot rotate the CA: the previous CA is still trusted",
+        )
+        .with_remedy(
+            "check which clients use it with `strongroom fleet authority status`, then run \
+                 `strongroom fleet authority end`",
+        ));
     }
     let (sealed, certificate) = (&known.sealed_root_key, &known.root_certificate);
     if sealed.is_empty() {
-        return Err(CliError::new(Code::PermissionDenied, "the sealed root key is for role admin"));
+        return Err(CliError::new(
+            Code::PermissionDenied,
+            "reading the encrypted root CA key requires the admin role",
+        ));
     }
     // Anybody can seal a root of his own to the recovery key: this one has to be the trusted one.
     operator.require_trusted(certificate, context).await?;
@@ -188,7 +217,7 @@ async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
         sealed_root_key: sealed.into(),
     };
     client
-        .call("letting the new authority follow", |channel| {
+        .call("rotating the CA", |channel| {
             let request = request.clone();
             async move { EnrolmentClient::new(channel).succeed_authority(request).await }
         })
@@ -196,10 +225,14 @@ async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
     let view = RotatedView { number, root: digest(next.root()), root_stays: arguments.keep_root };
     context.screen.show(&view, |view| {
         format!(
-            "authority    {} follows\nroot         {}\n\
-             Both count. Coordinators, agents and operators move on by themselves within minutes, those \
-             that are\noff when they come back: `strongroom fleet authority status` shows who has not. \
-             Then `strongroom\nfleet authority end`.\n",
+            "CA           rotated to number {}\n\
+             root         {}\n\n\
+             Both CAs are now trusted. Coordinators, agents and users switch automatically within \
+             minutes,\n\
+             or when they next connect. Check the progress with\n  \
+             strongroom fleet authority status\n\
+             When all have switched, retire the previous CA with\n  \
+             strongroom fleet authority end\n",
             view.number, view.root
         )
     })
@@ -214,7 +247,7 @@ async fn end(arguments: &EndArgs, context: &Context) -> Result<()> {
         force: arguments.leave_behind,
     };
     let ended = client
-        .call("ending the authority before", |channel| {
+        .call("retiring the previous CA", |channel| {
             let request = request.clone();
             async move { EnrolmentClient::new(channel).end_authority(request).await }
         })
@@ -222,9 +255,9 @@ async fn end(arguments: &EndArgs, context: &Context) -> Result<()> {
         .ended;
     context.screen.show(&serde_json::json!({ "ended": ended }), |_| {
         let text = if ended {
-            "ended        what the authority before certified counts no more\n"
+            "Retired the previous CA. Its certificates are no longer trusted.\n"
         } else {
-            "there is only one authority\n"
+            "There is no previous CA to retire.\n"
         };
         text.to_owned()
     })

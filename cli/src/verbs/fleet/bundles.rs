@@ -17,7 +17,7 @@ use crate::when;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct BundlesArgs {
-    /// Keep the bundles there from now on, and move all others (role admin)
+    /// Store new bundles in this location and move existing ones there (requires the admin role)
     #[arg(long, value_enum, value_name = "PLACE")]
     pub to: Option<Place>,
     /// What to show.
@@ -28,16 +28,19 @@ pub struct BundlesArgs {
 /// Where bundles may be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Place {
-    /// On the disks of a majority of the coordinators.
+    /// The disks of a quorum of coordinators
     Disks,
-    /// In the bucket of the coordinators' configs.
+    /// The bucket in the [bucket] section of the coordinators' config
     Bucket,
 }
 
 /// Verbs about the bundles' place.
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub enum Verb {
-    /// Show where the bundles are, and how far a move is
+    /// Show where bundles are stored and the progress of a move
+    #[command(after_help = "Examples:
+  # Show the storage location
+  strongroom fleet bundles status")]
     Status,
 }
 
@@ -94,34 +97,36 @@ impl HomeView {
         };
         let there = if self.home == "bucket" { self.in_bucket } else { self.on_disks };
         let mut text = format!(
-            "bundles of new points are kept {place}\n{} in all, {}: {there} there",
+            "New backups are stored {place}\n{} in total, {}: {there} stored there",
             count(self.bundles, "bundle"),
             ByteCount::new(self.bytes)
         );
         text.push_str(if self.settled {
-            ", nothing is left to move\n"
+            ", nothing left to move\n"
         } else if there >= self.bundles {
-            ", and the move ends once the leader has found them all there\n"
+            "; the move finishes when the leader has verified them all\n"
         } else {
-            ", the others are being moved\n"
+            ", the rest are being moved\n"
         });
         if self.in_bucket > 0 {
             text.push_str(&match &self.bucket_seen {
-                Some(at) => format!("what is in the bucket was seen there at {at}\n"),
-                None => "no coordinator can look into the bucket now: that anything is there is only what the log says\n"
-                    .to_owned(),
+                Some(at) => format!("The bucket's contents were last checked at {at}\n"),
+                None => {
+                    "The bucket's contents are unverified: no coordinator can access the bucket\n"
+                        .to_owned()
+                }
             });
         }
         if self.objects_kept_for_snapshots > 0 {
             text.push_str(&format!(
-                "kept for the newest snapshot: {} of pruned backups, {}\n",
+                "Kept for the newest snapshot: {} from pruned backups, {}\n",
                 count(self.objects_kept_for_snapshots, "object"),
                 ByteCount::new(self.bytes_kept_for_snapshots)
             ));
         }
         if self.objects_to_delete > 0 {
             text.push_str(&format!(
-                "{} of the bucket are being deleted\n",
+                "Deleting {} from the bucket\n",
                 count(self.objects_to_delete, "object")
             ));
         }
@@ -142,7 +147,7 @@ pub(super) async fn run(arguments: &BundlesArgs, context: &Context) -> Result<()
                 home: home.into(),
             };
             let answer = client
-                .call("saying where bundles are kept", |channel| {
+                .call("setting the storage location", |channel| {
                     let request = request.clone();
                     async move { FleetClient::new(channel).set_bundle_home(request).await }
                 })
@@ -152,16 +157,16 @@ pub(super) async fn run(arguments: &BundlesArgs, context: &Context) -> Result<()
         (None, Some(Verb::Status)) => {
             let request = v1::GetBundleHomeRequest { stale: false };
             let answer = client
-                .call("asking where bundles are kept", |channel| async move {
+                .call("reading the storage location", |channel| async move {
                     FleetClient::new(channel).get_bundle_home(request).await
                 })
                 .await?;
             answer.status
         }
         (None, None) => {
-            return Err(CliError::usage("neither --to nor status is given").with_remedy(
-                "`strongroom fleet bundles status` shows where they are, `--to bucket` and `--to \
-                 disks` move them",
+            return Err(CliError::usage("missing --to or the status subcommand").with_remedy(
+                "run `strongroom fleet bundles status` to show where bundles are stored, or pass \
+                 `--to bucket` or `--to disks` to move them",
             ));
         }
     };
@@ -179,7 +184,7 @@ mod tests {
             let status = v1::BundleHomeStatus { bundles: 664, on_disks, ..Default::default() };
             HomeView::of(status).describe()
         };
-        assert!(told(600).contains("600 there, the others are being moved"));
-        assert!(told(664).contains("664 there, and the move ends once"));
+        assert!(told(600).contains("600 stored there, the rest are being moved"));
+        assert!(told(664).contains("664 stored there; the move finishes when"));
     }
 }

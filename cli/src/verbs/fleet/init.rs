@@ -24,8 +24,8 @@ use crate::verbs::{policy, snapshot};
 /// Arguments of `fleet init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// The public recovery key, recovery.pub: what all keys of the fleet are sealed to. With
-    /// --from-snapshot the secret one, where it was kept in a file; it opens the fleet's authority
+    /// Public recovery key (recovery.pub) with which all cluster keys are encrypted. With
+    /// --from-snapshot, pass the private recovery key file instead, to decrypt the fleet's CA
     #[arg(
         long,
         value_name = "FILE",
@@ -36,7 +36,7 @@ pub struct InitArgs {
     pub recovery_key: Option<PathBuf>,
     #[command(flatten)]
     shares: ShareArgs,
-    /// What people call the fleet: lower-case letters, digits and hyphens
+    /// Name of the fleet: lowercase letters, digits and hyphens
     #[arg(
         long,
         value_name = "NAME",
@@ -44,8 +44,8 @@ pub struct InitArgs {
         required_unless_present = "from_snapshot"
     )]
     pub name: Option<String>,
-    /// Found a fleet again whose coordinators are all lost: under the identity, the name and the
-    /// certificate authority that this snapshot has, so that `strongroom snapshot restore` takes it
+    /// Recreate a fleet that lost all its coordinators, with the ID, name and CA from this
+    /// snapshot. Run `strongroom snapshot restore` afterwards
     #[arg(
         long,
         value_name = "FILE",
@@ -53,19 +53,20 @@ pub struct InitArgs {
         conflicts_with = "name"
     )]
     pub from_snapshot: Option<PathBuf>,
-    /// Take a damaged snapshot too, as long as what it says of the fleet is whole
+    /// Accept a damaged snapshot if its fleet metadata is intact
     #[arg(long)]
     pub partial: bool,
-    /// Found it although the snapshot's fleet runs: to try a restore out, where no agent of it comes. It reads
-    /// that fleet's bucket, deletes nothing there, and saves no snapshots
+    /// Initialize a test fleet even though the snapshot's fleet is running. Use it to test a
+    /// restore on a network that the agents cannot reach. The test fleet reads the original's
+    /// bucket, deletes nothing from it and saves no snapshots
     #[arg(long)]
     pub trial: bool,
-    /// Take over what the fleet's coordinators had in common, [snapshots], [bucket], [limits] and the like,
-    /// from a config of one of them, or from a file with such sections alone
+    /// Copy shared settings such as [snapshots], [bucket] and [limits] from a coordinator config,
+    /// or from a file with only those sections
     #[arg(long, value_name = "FILE", env = "STRONGROOM_INIT_SETTINGS")]
     pub settings: Option<PathBuf>,
-    /// What the fleet keeps: a policy file, or `default`. Without one no point ever goes; a snapshot brings its
-    /// own
+    /// Initial retention policy: a policy file, or `default`. Without a policy, no backup is ever
+    /// pruned. A snapshot contains its own policies
     #[arg(
         long,
         value_name = "FILE|default",
@@ -73,32 +74,33 @@ pub struct InitArgs {
         conflicts_with = "from_snapshot"
     )]
     pub policy: Option<PathBuf>,
-    /// Directory for the coordinator's files: absent, or empty
+    /// Directory for the coordinator's files. It must be empty or not exist
     #[arg(long, value_name = "DIR", env = "STRONGROOM_INIT_DIR")]
     pub dir: PathBuf,
-    /// Where the coordinator listens
+    /// Address to listen on
     #[arg(long, value_name = "HOST:PORT", env = "STRONGROOM_INIT_LISTEN")]
     pub listen: String,
-    /// Where others reach it [default: as --listen]
+    /// Address at which others reach the coordinator [default: the --listen address]
     #[arg(long, value_name = "HOST:PORT", env = "STRONGROOM_INIT_ADVERTISE")]
     pub advertise: Option<String>,
-    /// Where it serves /metrics, plain HTTP [default: nowhere]
+    /// Address on which to serve /metrics over plain HTTP [default: disabled]
     #[arg(long, value_name = "HOST:PORT", env = "STRONGROOM_INIT_METRICS_LISTEN")]
     pub metrics_listen: Option<String>,
-    /// Where it keeps everything [default: data in --dir]
+    /// Data directory [default: `data` in --dir]
     #[arg(long, value_name = "DIR", env = "STRONGROOM_INIT_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// What people call the coordinator [default: coordinator- and its number]
+    /// Name of the coordinator [default: coordinator-ID]
     #[arg(long, value_name = "NAME", env = "STRONGROOM_INIT_NODE_NAME")]
     pub node_name: Option<String>,
-    /// What people call the first operator, whose role is admin [default: admin; with --from-snapshot a name
-    /// that nobody had in the lost fleet, such as admin-2]
+    /// Name of the first user, who gets the admin role [default: admin; with --from-snapshot, a
+    /// name that the lost fleet did not use, such as admin-2]
     #[arg(long, value_name = "NAME", env = "STRONGROOM_INIT_OPERATOR")]
     pub operator: Option<String>,
-    /// Run the coordinator afterwards, also when the fleet was founded here before: for containers
+    /// Run the coordinator afterwards, even if the fleet is already initialized. Intended for
+    /// containers
     #[arg(long, env = "STRONGROOM_INIT_RUN")]
     pub run: bool,
-    /// Also stop when standard input ends
+    /// Also stop when standard input is closed
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
 }
@@ -133,12 +135,19 @@ pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
     if config.exists() {
         let known = founded_before(&config, arguments.name.as_deref())?;
         let (node, fleet) = (known.node_id.get(), known.fleet.id);
-        tracing::info!(event = "founded", already = true, node, %fleet, "already founded");
+        tracing::info!(event = "founded", already = true, node, %fleet, "fleet is already initialized");
     } else {
         let view = found(arguments, context).await?;
         let (node, fleet, operator_dir) =
             (view.node_id, view.fleet_id, shown::path(&view.operator_dir));
-        tracing::info!(event = "founded", already = false, node, fleet, operator_dir, "founded");
+        tracing::info!(
+            event = "founded",
+            already = false,
+            node,
+            fleet,
+            operator_dir,
+            "fleet initialized"
+        );
     }
     coordinator::start(&RunArgs { config: Some(config), stop_with_stdin }, context).await
 }
@@ -150,12 +159,12 @@ fn founded_before(path: &Path, name: Option<&str>) -> Result<Config> {
         Some(name) if name != config.fleet.name => Err(CliError::new(
             Code::WrongFleet,
             format!(
-                "{} is of a coordinator of the fleet {}, not of {name}",
+                "{} belongs to a coordinator of fleet {}, not {name}",
                 shown::path(path),
                 config.fleet.name
             ),
         )
-        .with_remedy("choose another directory for another fleet")),
+        .with_remedy("pass a different --dir for a different fleet")),
         _ => Ok(config),
     }
 }
@@ -171,10 +180,10 @@ async fn found(arguments: InitArgs, context: &Context) -> Result<FoundedView> {
             .map_err(|error| CliError::usage(format!("{what} {name:?}: {error}")))?;
     }
     if arguments.partial && arguments.from_snapshot.is_none() {
-        return Err(CliError::usage("--partial is for a snapshot: give --from-snapshot FILE"));
+        return Err(CliError::usage("--partial requires --from-snapshot FILE"));
     }
     if arguments.trial && arguments.from_snapshot.is_none() {
-        return Err(CliError::usage("--trial is for a snapshot: give --from-snapshot FILE"));
+        return Err(CliError::usage("--trial requires --from-snapshot FILE"));
     }
     let policy = arguments.policy.as_deref().map(policy::file::read).transpose()?;
     let keeps = keeps(policy.as_ref().map(|(_, file)| file), arguments.from_snapshot.is_some());
@@ -186,8 +195,9 @@ async fn found(arguments: InitArgs, context: &Context) -> Result<FoundedView> {
     let (seed, id, operator) = match (&arguments.from_snapshot, &arguments.name) {
         (Some(file), _) => {
             let key = arguments.recovery_key.as_deref();
-            let recovery = Recovery::read(key, &arguments.shares)?
-                .ok_or_else(|| CliError::usage("the recovery key is missing"))?;
+            let recovery = Recovery::read(key, &arguments.shares)?.ok_or_else(|| {
+                CliError::usage("missing recovery key: pass --share, --shares or --recovery-key")
+            })?;
             let found = snapshot::open(file, arguments.partial, context).await?;
             let seed = again::seed(&found, file, &recovery)?;
             if !arguments.trial {
@@ -200,14 +210,14 @@ async fn found(arguments: InitArgs, context: &Context) -> Result<FoundedView> {
             let public =
                 arguments.recovery_key.as_deref().filter(|_| !arguments.shares.are_given());
             let public = public.ok_or_else(|| {
-                CliError::usage("a new fleet needs only the public half of its recovery key")
-                    .with_remedy("give recovery.pub with --recovery-key, and no shares")
+                CliError::usage("a new fleet needs only the public recovery key")
+                    .with_remedy("pass recovery.pub with --recovery-key, and omit the shares")
             })?;
             let recovery = key_files::recovery_public(public)?;
             let operator = operator.unwrap_or(ADMIN).to_owned();
             (FleetSeed::draw(name, recovery, &context.env)?, 1, operator)
         }
-        (None, None) => return Err(CliError::usage("give --name, or --from-snapshot")),
+        (None, None) => return Err(CliError::usage("pass --name or --from-snapshot")),
     };
     let settings = match &arguments.settings {
         Some(file) => Settings::load(file)?,
@@ -244,25 +254,39 @@ async fn found(arguments: InitArgs, context: &Context) -> Result<FoundedView> {
 fn keeps(file: Option<&PolicyFile>, is_from_snapshot: bool) -> String {
     let Some(file) = file.filter(|file| !file.policies.list.is_empty()) else {
         return match is_from_snapshot {
-            true => "what the snapshot's policies say, once it is restored".to_owned(),
-            false => "every point, until `strongroom policy apply` says otherwise".to_owned(),
+            true => "the snapshot's policies, after you restore it".to_owned(),
+            false => "all backups are kept until you run `strongroom policy apply`".to_owned(),
         };
     };
     let all = file.policies.list.iter().map(|policy| format!("{} ({})", policy.name, policy.keep));
-    let tests = if file.tests() > 0 { "; its tests need clusters, and were not run" } else { "" };
-    format!("{}, days in {}{tests}", all.collect::<Vec<_>>().join(", "), file.policies.zone.name())
+    let tests = if file.tests() > 0 {
+        "; the policy file's tests were skipped because there are no clusters yet"
+    } else {
+        ""
+    };
+    format!(
+        "{}, time zone {}{tests}",
+        all.collect::<Vec<_>>().join(", "),
+        file.policies.zone.name()
+    )
 }
 
 impl FoundedView {
     fn describe(&self) -> String {
         format!(
-            "fleet         {} ({})\ncoordinator   {} ({}), node {}\nfiles         {}\n\
-             operator      {}, {}\nrecovery key  {}\nkeeps         {}\n\n\
-             Compare the recovery key's fingerprint. Start the coordinator with\n  \
+            "fleet         {} ({})\n\
+             coordinator   {} ({}), node {}\n\
+             files         {}\n\
+             admin user    {}, {}\n\
+             recovery key  {}\n\
+             retention     {}\n\n\
+             Check that the recovery key fingerprint matches yours, then start the \
+             coordinator:\n  \
              {}\n\
-             and move the operator's directory to where you work. For each further coordinator\n  \
+             Move the admin user's directory to your workstation. To add a coordinator, run:\n  \
              strongroom node token NAME --address HOST:PORT\n\
-             A cluster comes in by\n  strongroom cluster enroll NAME\n",
+             To enroll a cluster, run:\n  \
+             strongroom cluster enroll NAME\n",
             self.fleet,
             self.fleet_id,
             self.name,

@@ -28,16 +28,16 @@ use crate::{environment, when};
 /// Arguments of `fleet renew`.
 #[derive(Debug, Args)]
 pub struct RenewArgs {
-    /// The coordinator's config file
+    /// Coordinator config file
     #[arg(long, env = "STRONGROOM_CONFIG", value_name = "FILE")]
     pub config: PathBuf,
-    /// The secret recovery key, where it was kept in a file: renews the coordinators' authority too,
-    /// which is needed in its last year
+    /// Private recovery key file. With it, the coordinators' intermediate CA is renewed too, which
+    /// is necessary in the year before it expires
     #[arg(long, value_name = "FILE", conflicts_with_all = ["share", "shares"])]
     pub recovery_key: Option<PathBuf>,
     #[command(flatten)]
     shares: ShareArgs,
-    /// Also renew the certificate of the operator whose directory this is
+    /// Also renew the user certificate in this directory
     #[arg(long, value_name = "DIR")]
     pub operator: Option<PathBuf>,
 }
@@ -56,9 +56,9 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
     let files = config.authority.as_ref().ok_or_else(|| {
         CliError::new(
             Code::InvalidConfig,
-            format!("{} has no [authority]", shown::path(&arguments.config)),
+            format!("{} has no [authority] section", shown::path(&arguments.config)),
         )
-        .with_remedy("this fleet has its certificates from elsewhere: renew them there")
+        .with_remedy("this fleet uses an external CA: renew its certificates there")
     })?;
     let recovery = Recovery::read(arguments.recovery_key.as_deref(), &arguments.shares)?;
     let env = &context.env;
@@ -70,12 +70,12 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
     if authority.ends() <= now {
         return Err(CliError::new(
             Code::Unauthenticated,
-            "the coordinators' certificate authority has ended, too",
+            "cannot renew the certificate: the coordinators' intermediate CA has also expired",
         )
-        .with_remedy("give the recovery key, with --share or --recovery-key, which renews it"));
+        .with_remedy("pass the recovery key with --share or --recovery-key to renew the CA"));
     }
     if authority.ends().millis_since(now) < NOTICE_MS {
-        context.screen.warn("the authority ends within a year: give the recovery key to renew it");
+        context.screen.warn("the CA expires within a year; pass the recovery key to renew it");
     }
     let party = Party::Coordinator(config.node_id);
     let life_ms = config.certificates.life_ms(&party);
@@ -93,10 +93,11 @@ pub(super) fn run(arguments: &RenewArgs, context: &Context) -> Result<()> {
     };
     context.screen.show(&view, |view| {
         let authority = if view.authority_renewed { "renewed, " } else { "" };
-        let operator = view.operator.as_ref().map(|name| format!("operator     {name}\n"));
+        let operator = view.operator.as_ref().map(|name| format!("user         {name}\n"));
         format!(
-            "coordinator  {}, until {}\nauthority    {authority}until {}\n{}\
-             Start the coordinator (again), so that it uses them.\n",
+            "coordinator  {}, expires {}\n\
+             CA           {authority}expires {}\n\
+             {}Start or restart the coordinator to use the new certificates.\n",
             view.node_id,
             view.certificate_ends,
             view.authority_ends,
@@ -164,8 +165,8 @@ fn sealed_root(config: &Config, files: &AuthorityFiles) -> Result<(Vec<u8>, Vec<
     let offline = Offline::open(&config.data_dir)?;
     let authority = offline.authority();
     authority.map(|(root, sealed)| (root.to_vec(), sealed.to_vec())).ok_or_else(|| {
-        CliError::new(Code::InvalidConfig, "the fleet's state has no certificate authority")
-            .with_remedy("do this on the host on which the fleet was founded")
+        CliError::new(Code::InvalidConfig, "the fleet's state contains no CA")
+            .with_remedy("run this command on the host where the fleet was initialized")
     })
 }
 
@@ -197,7 +198,7 @@ fn renew_operator(
     if identity.fleet != config.fleet.id || !matches!(identity.party, Party::Operator { .. }) {
         return Err(CliError::new(
             Code::WrongFleet,
-            format!("{} is of no operator of this fleet", shown::path(&files.certificate)),
+            format!("{} is not a user certificate of this fleet", shown::path(&files.certificate)),
         ));
     }
     let life_ms = config.certificates.life_ms(&identity.party);

@@ -19,8 +19,8 @@ use crate::{key_files, operator, share_entry};
 /// Arguments of `key attest`.
 #[derive(Debug, Args)]
 pub struct AttestArgs {
-    /// File of the share; without it the share is asked for: hidden on a terminal, else one line on
-    /// standard input
+    /// File that contains the share. If omitted, the share is read from a hidden prompt, or from
+    /// standard input if that is not a terminal
     // Several are taken, and refused in words that repeat nothing: a share that was typed here by
     // mistake has spaces.
     #[arg(value_name = "SHARE", num_args = 0..)]
@@ -28,7 +28,8 @@ pub struct AttestArgs {
     /// The fleet's recovery.pub
     #[arg(long, value_name = "FILE")]
     pub recovery_pub: PathBuf,
-    /// Do not tell the fleet; without this it is told where there is an operator.toml
+    /// Do not record the result with the coordinators. By default, it is recorded if operator.toml
+    /// exists
     #[arg(long)]
     pub offline: bool,
 }
@@ -53,7 +54,7 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
         [path] => Given::read(path)?,
         [first, ..] => {
             refuse_typed(first)?;
-            return Err(CliError::usage("give one share at a time"));
+            return Err(CliError::usage("pass only one share at a time"));
         }
     };
     let mut attested = attest(&given.share, &file).map_err(|error| error.during(&given.place))?;
@@ -64,12 +65,19 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
     }
     context.screen.show(&attested, |attested| {
         format!(
-            "share {} of {} is whole: set {}, of the recovery key with fingerprint\n  {}\n{}\n",
+            "Share {} of {} is intact. It belongs to set {} of the recovery key with \
+             fingerprint\n  \
+             {}\n\
+             {}\n",
             attested.share,
             attested.total,
             attested.set,
             attested.fingerprint,
-            if attested.told { "the fleet was told" } else { "the fleet was not told" }
+            if attested.told {
+                "The attestation was recorded with the coordinators."
+            } else {
+                "The attestation was not recorded with the coordinators."
+            }
         )
     })
 }
@@ -87,7 +95,7 @@ async fn tell(share: &RecoveryShare, file: &RecoveryPublicFile, context: &Contex
         total: set.total().into(),
     };
     client
-        .call("telling that the share is there", |channel| {
+        .call("recording the attestation", |channel| {
             let request = request.clone();
             async move { KeysClient::new(channel).attest_share(request).await }
         })
@@ -98,17 +106,18 @@ async fn tell(share: &RecoveryShare, file: &RecoveryPublicFile, context: &Contex
 /// Checks one share against what was recorded of it.
 fn attest(share: &RecoveryShare, file: &RecoveryPublicFile) -> Result<Attested> {
     let shares = file.shares.as_ref().ok_or_else(|| {
-        CliError::new(Code::KeyMissing, "this recovery.pub records no shares")
-            .with_remedy("give the recovery.pub that `strongroom key init` made with the shares")
+        CliError::new(Code::KeyMissing, "this recovery.pub records no shares").with_remedy(
+            "pass the recovery.pub that `strongroom key init` created together with the shares",
+        )
     })?;
     shares.attest(share).map_err(|error| {
         let remedy = match error {
             bundle::AttestError::OtherSet { .. } => {
-                "give the recovery.pub of the share's own set, or the share of this one"
+                "pass a share and a recovery.pub from the same set"
             }
             bundle::AttestError::OtherShare { .. } => {
-                "do not rely on it: copy it again from the holder's first paper or file; if that \
-                 is no better, count it as lost"
+                "do not rely on this share: copy it again from the holder's original paper or \
+                 file; if it still fails, treat it as lost"
             }
         };
         CliError::new(error.code(), error.to_string()).with_remedy(remedy)

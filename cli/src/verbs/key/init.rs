@@ -18,18 +18,18 @@ use crate::private_file;
 /// Arguments of `key init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// How many shares to make, one for each holder
+    /// Number of shares to create, one per holder
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub shares: u8,
-    /// How many of them rebuild the key together
+    /// Number of shares needed to reconstruct the key
     #[arg(long, value_name = "T", default_value_t = 3)]
     pub threshold: u8,
-    /// Directory for recovery.pub and a file for each holder; made if it is not there. Without it
-    /// the shares are printed, this once, and recovery.pub is written where you are
+    /// Directory for recovery.pub and the share files, created if necessary. If omitted, the shares
+    /// are printed once and recovery.pub is written to the current directory
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
-    /// Also write the whole key, which opens everything by itself, into this file: for tests and
-    /// automation. Without it no file holds the whole key
+    /// Also write the full private key to this file, for tests and automation. The file alone
+    /// decrypts every backup. By default, the full key is never written to disk
     #[arg(long, value_name = "FILE")]
     pub seed_file: Option<PathBuf>,
 }
@@ -107,7 +107,7 @@ pub(super) fn give_away(
         context.screen.show_secret(&view, InitView::describe).map_err(|error| {
             CliError::new(
                 Code::LocalIo,
-                format!("the shares could not be shown, so no key was made: {}", error.message()),
+                format!("cannot print the shares, so no key was created: {}", error.message()),
             )
         })?;
         made.keep();
@@ -132,14 +132,14 @@ pub(super) fn prove(
         .iter()
         .map(|share| RecoveryShare::from_text(&share.to_file_text()))
         .collect::<std::result::Result<Vec<_>, _>>()
-        .map_err(|error| bug(&format!("do not read back: {error}")))?;
-    let digests = ShareDigests::of(&read).ok_or_else(|| bug("are not a whole set"))?;
+        .map_err(|error| bug(&format!("cannot be parsed: {error}")))?;
+    let digests = ShareDigests::of(&read).ok_or_else(|| bug("are not a complete set"))?;
     let threshold = usize::from(digests.set().threshold());
     for chosen in [&read[..threshold], &read[read.len() - threshold..]] {
         let rebuilt = RecoverySecret::from_shares(&chosen.iter().collect::<Vec<_>>())
-            .map_err(|error| bug(&format!("do not rebuild the key: {error}")))?;
+            .map_err(|error| bug(&format!("do not reconstruct the key: {error}")))?;
         if rebuilt.public() != public {
-            return Err(bug("rebuild another key"));
+            return Err(bug("reconstruct a different key"));
         }
     }
     Ok(RecoveryPublicFile { public, shares: Some(digests) })
@@ -149,8 +149,9 @@ impl InitView<'_> {
     fn describe(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
         text.push_str(&format!(
-            "made         {}\nfingerprint  {}\nshares       {} of set {}; any {} of them rebuild \
-             the key\n",
+            "created      {}\n\
+             fingerprint  {}\n\
+             shares       {} in set {}; any {} of them reconstruct the key\n",
             shown::path(&self.recovery_pub),
             self.fingerprint,
             self.total,
@@ -158,7 +159,7 @@ impl InitView<'_> {
             self.threshold
         ));
         for path in self.share_files.iter().flatten() {
-            text.push_str(&format!("made         {}\n", shown::path(path)));
+            text.push_str(&format!("created      {}\n", shown::path(path)));
         }
         for (share, number) in self.shares.iter().flatten().zip(1..) {
             text.push_str(&format!("\nshare {number}\n  "));
@@ -167,22 +168,28 @@ impl InitView<'_> {
         }
         text.push_str(match &self.shares {
             Some(_) => {
-                "\nThe shares are shown this once. Write each down for its holder, and let each \
-                 check it with\n  strongroom key attest --recovery-pub recovery.pub\n"
+                "\n\
+                 The shares are shown only once. Write each one down for its holder, and have the \
+                 holder\n\
+                 verify it with\n  \
+                 strongroom key attest --recovery-pub recovery.pub\n"
             }
             None => {
-                "\nGive each share file to its holder and keep no copy: together they open every \
-                 backup of\nthe fleet.\n"
+                "\n\
+                 Give each share file to its holder and keep no copies: together, the shares \
+                 decrypt every\n\
+                 backup in the fleet.\n"
             }
         });
         text.push_str(&format!(
-            "Without {} shares a lost cluster's backups stay closed. Coordinators and agents get \
+            "You need {} shares to decrypt a lost cluster's backups. Coordinators and agents need \
              only {RECOVERY_PUB}.\n",
             self.threshold
         ));
         if let Some(path) = &self.recovery_key {
             text.push_str(&format!(
-                "{} holds the whole key, as you asked: whoever reads it opens everything.\n",
+                "{} contains the full private key. Anyone who can read it can decrypt every \
+                 backup.\n",
                 shown::path(path)
             ));
         }

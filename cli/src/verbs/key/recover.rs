@@ -25,13 +25,13 @@ const SIGNING_KEY: &str = "signing.key";
 /// Arguments of `key recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Exported points, as `backup export` writes them; can be said several times
+    /// Backup file from `strongroom backup export`. Can be repeated
     #[arg(long, value_name = "FILE", required = true)]
     pub from: Vec<PathBuf>,
-    /// Only points of this cluster; can be said several times
+    /// Use only the backups of this cluster. Can be repeated
     #[arg(long, value_name = "NAME")]
     pub cluster: Vec<String>,
-    /// Directory for the keys, one directory for each point; made if it is not there
+    /// Directory for the keys, created if necessary. Each backup gets a subdirectory
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
     #[command(flatten)]
@@ -88,9 +88,9 @@ pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()
     if let Some(name) = missing.first() {
         return Err(CliError::new(
             Code::ClusterNotFound,
-            format!("no file given with --from is of cluster {name}"),
+            format!("none of the --from files is a backup of cluster {name}"),
         )
-        .with_remedy("give an export of it, or leave --cluster out"));
+        .with_remedy("pass an export of that cluster, or omit --cluster"));
     }
     write(&recovered, &arguments.out)?;
     let recovered = recovered.into_iter().map(|keys| keys.view).collect();
@@ -100,8 +100,9 @@ pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()
 fn keys_of(opened: &OpenedPoint, out: &Path) -> Result<Keys> {
     let info = opened.info();
     // It becomes the name of a directory, and nobody signed it.
-    check_cluster_name(&info.cluster_name)
-        .map_err(|error| CliError::new(Code::Damaged, format!("the point's cluster: {error}")))?;
+    check_cluster_name(&info.cluster_name).map_err(|error| {
+        CliError::new(Code::Damaged, format!("the backup has an invalid cluster name: {error}"))
+    })?;
     let point = PointName { cluster: info.cluster_name.clone(), sequence: info.sequence };
     let directory = out.join(point.to_string());
     let keyring = opened.keyring();
@@ -154,12 +155,17 @@ impl RecoveredView {
         let mut text = String::new();
         for point in &self.recovered {
             let (name, kek) = (shown::plain(&point.point), shown::path(&point.kek));
-            text.push_str(&format!("keys of {name} are in {}\n", shown::path(&point.directory)));
+            text.push_str(&format!(
+                "Recovered the keys of {name} to {}. To restore the backup, run:\n",
+                shown::path(&point.directory)
+            ));
             text.push_str(&format!("  strongroom restore --from FILE --to DIR --kek {kek}\n"));
         }
         text.push_str(
-            "\nThese keys open backups by themselves: remove them when you are done, or give them \
-             to the\nnew agent of the cluster.\n",
+            "\n\
+             These keys decrypt backups without the recovery key. Delete them when you are done, \
+             or give\n\
+             them to the cluster's new agent.\n",
         );
         text
     }

@@ -31,21 +31,21 @@ use crate::{operator, private_file};
 /// Arguments of `key rotate`.
 #[derive(Debug, Args)]
 pub struct RotateArgs {
-    /// Directory for the new recovery.pub and a file for each holder; made if it is not there
+    /// Directory for the new recovery.pub and share files, created if necessary
     #[arg(long, value_name = "DIR", required_unless_present = "finish_for")]
     pub out: Option<PathBuf>,
-    /// How many shares to make of the new key, one for each holder
+    /// Number of shares of the new key, one per holder
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub new_shares: u8,
-    /// How many of them rebuild it together
+    /// Number of shares needed to reconstruct the new key
     #[arg(long, value_name = "T", default_value_t = 3)]
     pub new_threshold: u8,
-    /// Also write the whole new key, which opens everything by itself, into this file: for tests and
-    /// automation
+    /// Also write the full new private key to this file, for tests and automation. The file alone
+    /// decrypts every backup
     #[arg(long, value_name = "FILE")]
     pub new_seed_file: Option<PathBuf>,
-    /// Renew what is left of a cluster whose agent is gone, with the key before; can be said several
-    /// times
+    /// Re-encrypt the remaining keys of a cluster that has no agent, using the previous recovery
+    /// key. Can be repeated
     #[arg(
         long,
         value_name = "CLUSTER",
@@ -139,8 +139,8 @@ async fn begin(
         }
         made.keep();
         return Err(error.with_remedy(format!(
-            "it is not known whether the fleet took the new key: keep {}, and look at `strongroom \
-             key status` before you try again",
+            "the coordinators may have accepted the new key: keep {}, and check `strongroom key \
+             status` before you retry",
             shown::path(out)
         )));
     }
@@ -172,11 +172,15 @@ fn reseal_root(
         return Ok(Bytes::new());
     }
     let (sealed, certificate) = (&known.sealed_root_key, &known.root_certificate);
-    let key = bundle::open_authority(sealed, fleet, certificate, recovery.secret())
-        .map_err(|error| CliError::new(error.code(), format!("the root's sealed key: {error}")))?;
+    let key =
+        bundle::open_authority(sealed, fleet, certificate, recovery.secret()).map_err(|error| {
+            CliError::new(error.code(), format!("cannot decrypt the root CA key: {error}"))
+        })?;
     let random = &*context.env.random;
-    let sealed = bundle::seal_authority(&key, fleet, certificate, public, random)
-        .map_err(|error| CliError::new(Code::Internal, format!("the root's key: {error}")))?;
+    let sealed =
+        bundle::seal_authority(&key, fleet, certificate, public, random).map_err(|error| {
+            CliError::new(Code::Internal, format!("cannot encrypt the root CA key: {error}"))
+        })?;
     Ok(sealed.into())
 }
 
@@ -196,14 +200,15 @@ async fn finish(
         return Err(CliError::new(
             Code::WrongKey,
             format!(
-                "the fleet's recovery key {} was not named by the one given, {}",
+                "the fleet's recovery key {} is not a signed successor of the key that you passed \
+                 ({})",
                 newest.fingerprint(),
                 held.fingerprint()
             ),
         )
         .with_remedy(
-            "give shares of a recovery key that was the fleet's before; if they are, somebody put \
-             another key in its place",
+            "pass shares of one of this fleet's previous recovery keys; if you did, someone has \
+             replaced the fleet's key without authorization",
         ));
     }
     let mut views = Vec::new();
@@ -219,7 +224,7 @@ async fn finish(
                 Err(error) => {
                     view.left += 1;
                     context.screen.warn(&format!(
-                        "point {}@{}: {}",
+                        "cannot re-encrypt the keys of {}@{}: {}",
                         shown::plain(name),
                         key_bundle.sequence,
                         error.message()
@@ -233,7 +238,7 @@ async fn finish(
     context.screen.show(&views, |views| {
         let line = |view: &FinishedView| {
             format!(
-                "{}: {} renewed, {} left\n",
+                "{}: {} re-encrypted, {} remaining\n",
                 shown::plain(&view.cluster),
                 view.renewed,
                 view.left
@@ -244,10 +249,14 @@ async fn finish(
     if left > 0 {
         return Err(CliError::new(
             Code::WrongKey,
-            format!("{} could not be renewed with this key", count(left as u64, "key bundle")),
+            format!(
+                "cannot re-encrypt {} with this recovery key",
+                count(left as u64, "key bundle")
+            ),
         )
         .with_remedy(
-            "`strongroom key status` shows which are left; try again, with the key before",
+            "list the remaining key bundles with `strongroom key status`, then retry with the \
+             previous recovery key",
         ));
     }
     Ok(())
@@ -303,7 +312,7 @@ async fn renew(
         wraps: bytes.into(),
     };
     client
-        .call("renewing wraps", |channel| {
+        .call("replacing the wrapped keys", |channel| {
             let request = request.clone();
             async move { KeysClient::new(channel).replace_wraps(request).await }
         })
@@ -314,20 +323,24 @@ async fn renew(
 impl RotatedView {
     fn describe(&self) -> String {
         let mut text = format!(
-            "rotated      the fleet's recovery key is {} now\nbefore       {}\nmade         {}\n",
+            "new key      {}\nprevious key {}\ncreated      {}\n",
             self.fingerprint,
             self.former,
             shown::path(&self.recovery_pub)
         );
         for path in &self.share_files {
-            text.push_str(&format!("made         {}\n", shown::path(path)));
+            text.push_str(&format!("created      {}\n", shown::path(path)));
         }
         text.push_str(&format!(
-            "\nGive each share file to its holder and keep no copy; any {} of the {} rebuild the key.\n\
-             Still sealed to the key before: {}. The agents renew theirs with their next\nbackup; for \
-             clusters that are gone say `strongroom key rotate --finish-for CLUSTER` \
-             with the\nshares of before. Keep those until `strongroom key status` says that nothing is \
-             left.\n",
+            "\n\
+             Give each share file to its holder and keep no copies. Any {} of the {} reconstruct \
+             the key.\n\
+             Still encrypted with the previous key: {}. Each agent re-encrypts its keys during\n\
+             its next backup. For a cluster without an agent, run this with the previous \
+             shares:\n  \
+             strongroom key rotate --finish-for CLUSTER\n\
+             Keep the previous shares until `strongroom key status` shows that their key is no \
+             longer in use.\n",
             self.threshold,
             self.total,
             count(self.owed as u64, "key bundle")

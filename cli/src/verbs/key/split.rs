@@ -14,17 +14,17 @@ use crate::key_files;
 /// Arguments of `key split`.
 #[derive(Debug, Args)]
 pub struct SplitArgs {
-    /// The file with the whole key, as `key init --seed-file` made it
+    /// Private recovery key file, as written by `strongroom key init --seed-file`
     #[arg(long, value_name = "FILE")]
     pub recovery_key: PathBuf,
-    /// How many shares to make, one for each holder
+    /// Number of shares to create, one per holder
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub shares: u8,
-    /// How many of them rebuild the key together
+    /// Number of shares needed to reconstruct the key
     #[arg(long, value_name = "T", default_value_t = 3)]
     pub threshold: u8,
-    /// Directory for recovery.pub and a file for each holder; made if it is not there. Without it
-    /// the shares are printed, this once, and recovery.pub is written where you are
+    /// Directory for recovery.pub and the share files, created if necessary. If omitted, the shares
+    /// are printed once and recovery.pub is written to the current directory
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
 }
@@ -39,7 +39,8 @@ pub(super) fn run(arguments: &SplitArgs, context: &Context) -> Result<()> {
     };
     give_away(&secret, &init, context)?;
     context.screen.warn(&format!(
-        "{} still holds the whole key: remove it once every holder has attested",
+        "{} still contains the full private key; delete it after every holder has run `strongroom \
+         key attest`",
         shown::path(&arguments.recovery_key)
     ));
     Ok(())

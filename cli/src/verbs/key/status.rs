@@ -21,10 +21,10 @@ use crate::{key_files, operator};
 /// Arguments of `key status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Say what this recovery.pub says, and ask nobody
+    /// Describe this recovery.pub file without contacting the coordinators
     #[arg(long, value_name = "FILE", conflicts_with = "stale")]
     pub recovery_pub: Option<PathBuf>,
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    /// Accept a possibly stale response from one coordinator, without a quorum
     #[arg(long)]
     pub stale: bool,
 }
@@ -118,9 +118,9 @@ pub(super) async fn run(arguments: &StatusArgs, context: &Context) -> Result<()>
     context.screen.show(&StatusView::from(&file), |view| {
         let shares = match &view.shares {
             Some(SharesView { set, threshold, total }) => {
-                format!("{total} of set {set}; any {threshold} of them rebuild the key")
+                format!("{total} in set {set}; any {threshold} of them reconstruct the key")
             }
-            None => "none recorded: the key was made before there were shares".to_owned(),
+            None => "none recorded: this key predates support for shares".to_owned(),
         };
         format!("fingerprint  {}\nshares       {shares}\n", view.fingerprint)
     })
@@ -135,12 +135,13 @@ pub(super) async fn ask(
 }
 
 fn no_sense(what: &str) -> CliError {
-    CliError::new(Code::Internal, format!("the fleet's answer makes no sense: {what}"))
+    CliError::new(Code::Internal, format!("invalid response from the coordinator: {what}"))
 }
 
 fn public(hpke: &[u8], signing: &[u8]) -> Result<RecoveryPublic> {
     let half = |bytes: &[u8]| {
-        <[u8; 32]>::try_from(bytes).map_err(|_| no_sense("a recovery key has two 32-byte halves"))
+        <[u8; 32]>::try_from(bytes)
+            .map_err(|_| no_sense("a recovery key must consist of two 32-byte keys"))
     };
     Ok(RecoveryPublic { hpke: half(hpke)?, signing: half(signing)? })
 }
@@ -153,7 +154,7 @@ pub(super) fn recovery_of(answer: &v1::GetKeyStatusResponse) -> Result<RecoveryP
 /// A former one, with what it signed.
 pub(super) fn former_of(row: &v1::FormerRecoveryKey) -> Result<FormerRecovery> {
     let signature =
-        row.signature[..].try_into().map_err(|_| no_sense("a signature has 64 bytes"))?;
+        row.signature[..].try_into().map_err(|_| no_sense("a signature must be 64 bytes long"))?;
     Ok(FormerRecovery { key: public(&row.hpke, &row.signing)?, signature })
 }
 
@@ -210,38 +211,41 @@ impl FleetView {
     fn describe(&self) -> String {
         let mut text = format!("fingerprint  {}\n", self.fingerprint);
         for former in &self.former {
-            let state = if former.finished { "nothing is sealed to it" } else { "still in use" };
-            text.push_str(&format!("before       {} ({state})\n", former.fingerprint));
+            let state = if former.finished { "no longer in use" } else { "still in use" };
+            text.push_str(&format!("previous key {} ({state})\n", former.fingerprint));
         }
         for owed in &self.owed {
             text.push_str(&format!(
-                "to renew     {}: {}\n",
+                "to rotate    {}: {}\n",
                 plain(&owed.cluster),
                 count(owed.key_bundles as u64, "key bundle")
             ));
         }
         if self.attested.is_empty() {
-            text.push_str("attested     no holder has shown a share\n");
+            text.push_str("attested     no shares\n");
         }
         for row in &self.attested {
             text.push_str(&format!(
-                "attested     share {} of {} (set {}, {} rebuild the key) {}\n",
+                "attested     share {} of {} (set {}, threshold {}) at {}\n",
                 row.share, row.total, row.set, row.threshold, row.at
             ));
         }
         if self.attest_overdue {
-            text.push_str("             too few in the last 180 days: ask the holders\n");
+            text.push_str(
+                "             too few shares in the last 180 days; ask the holders to run \
+                 `strongroom key attest`\n",
+            );
         }
         for cluster in &self.clusters {
             let mut notes = Vec::new();
             if cluster.kek_ordered {
-                notes.push("a new KEK is ordered".to_owned());
+                notes.push("cluster key rotation requested".to_owned());
             }
             if cluster.dek_ordered {
-                notes.push("a new data key is ordered".to_owned());
+                notes.push("data key rotation requested".to_owned());
             }
             if cluster.unapproved {
-                notes.push("its new signing key waits for approval".to_owned());
+                notes.push("new signing key is waiting for approval".to_owned());
             }
             if cluster.lineage > 0 {
                 notes.push(format!("lineage {}", cluster.lineage));

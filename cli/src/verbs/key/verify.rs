@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::super::opening::{PointKey, RecoveryArgs, in_file};
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::output::count;
 use crate::recovery::Recovery;
 
 /// A key bundle is a keyring and the sources' secrets: larger ones are none.
@@ -21,11 +22,10 @@ const KEY_BUNDLE_LIMIT: InputLimit = InputLimit::new(256 << 20, "a key bundle");
 /// Arguments of `key verify`.
 #[derive(Debug, Args)]
 pub struct VerifyArgs {
-    /// What to open: an exported point, or a key bundle
+    /// Exported backup or key bundle to decrypt
     #[arg(long, value_name = "FILE")]
     pub file: PathBuf,
-    /// The wraps of the key bundle, where --file is one: a small file beside it that holds its
-    /// sealed key
+    /// File with the key bundle's wrapped keys. Required if --file is a key bundle
     #[arg(long, value_name = "FILE")]
     pub wraps: Option<PathBuf>,
     #[command(flatten)]
@@ -57,7 +57,7 @@ pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()>
         open_bundle(arguments, &recovery)?
     } else if let Some(wraps) = &arguments.wraps {
         return Err(CliError::usage(format!(
-            "{} is no key bundle, so that --wraps {} says nothing of it",
+            "{} is not a key bundle, so --wraps {} does not apply",
             agent::shown::path(&arguments.file),
             agent::shown::path(wraps)
         )));
@@ -74,13 +74,18 @@ impl VerifyView {
             None => format!("a key bundle of cluster {}", self.cluster_id),
         };
         let with = match &self.set {
-            Some(set) => format!("the shares of set {set} open"),
-            None => "the recovery key opens".to_owned(),
+            Some(set) => format!("The shares of set {set} decrypt"),
+            None => "The recovery key decrypts".to_owned(),
         };
         format!(
-            "{with} {what}\nkeys         {} KEK, {} DEK\nfingerprint  {}\nsigner       {} \
-             (compare it)\n",
-            self.keks, self.deks, self.fingerprint, self.signer
+            "{with} {what}\n\
+             keys         {}, {}\n\
+             fingerprint  {}\n\
+             signer       {} (compare with `strongroom agent keys`)\n",
+            count(self.keks as u64, "cluster key"),
+            count(self.deks as u64, "data key"),
+            self.fingerprint,
+            self.signer
         )
     }
 }
@@ -110,8 +115,14 @@ async fn open_export(file: &Path, recovery: Recovery, context: &Context) -> Resu
 fn open_bundle(arguments: &VerifyArgs, recovery: &Recovery) -> Result<VerifyView> {
     let (file, key_file) = (&arguments.file, read(&arguments.file)?);
     let wraps_path = arguments.wraps.as_ref().ok_or_else(|| {
-        CliError::usage(format!("{} is a bundle without its wraps", agent::shown::path(file)))
-            .with_remedy("give its wraps with --wraps, or an exported point, which has both")
+        CliError::usage(format!(
+            "cannot decrypt bundle {} without its wrapped keys",
+            agent::shown::path(file)
+        ))
+        .with_remedy(
+            "pass the wrapped keys with --wraps, or use an exported backup, which contains \
+                 both",
+        )
     })?;
     let wraps_file = read(wraps_path)?;
     let opening = |path: &Path| {

@@ -25,7 +25,7 @@ const LOOK: Duration = Duration::from_millis(250);
 /// Arguments of `node list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    /// Accept a possibly stale response from one coordinator, without a quorum
     #[arg(long)]
     pub stale: bool,
 }
@@ -33,9 +33,9 @@ pub struct ListArgs {
 /// Arguments of `node add`.
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// What people call it: lower-case letters, digits and hyphens
+    /// Name of the coordinator: lowercase letters, digits and hyphens
     pub name: String,
-    /// Where the other coordinators reach it
+    /// Address at which the other coordinators reach it
     #[arg(long, value_name = "HOST:PORT", value_parser = reachable)]
     pub address: String,
 }
@@ -43,9 +43,9 @@ pub struct AddArgs {
 /// Arguments of `node promote` and `node remove`.
 #[derive(Debug, Args)]
 pub struct ChangeArgs {
-    /// The coordinator's node id or name
+    /// ID or name of the coordinator
     pub node: String,
-    /// How long to wait until the change is made; 0: only begin it
+    /// Seconds to wait for the change to finish. With 0, the change is only started
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     pub wait: u64,
 }
@@ -53,16 +53,16 @@ pub struct ChangeArgs {
 /// Arguments of `node transfer-leader`.
 #[derive(Debug, Args)]
 pub struct TransferArgs {
-    /// The coordinator's node id or name
+    /// ID or name of the new leader
     pub node: String,
 }
 
 /// Arguments of `node move`.
 #[derive(Debug, Args)]
 pub struct MoveArgs {
-    /// The coordinator's node id or name
+    /// ID or name of the coordinator
     pub node: String,
-    /// Where the other coordinators reach it from now on
+    /// New address at which the other coordinators reach it
     #[arg(value_name = "HOST:PORT", value_parser = reachable)]
     pub address: String,
 }
@@ -137,8 +137,8 @@ pub(super) async fn add(arguments: AddArgs, context: &Context) -> Result<()> {
         NodeAddedView { node_id: answer.node_id, name: arguments.name, address: arguments.address };
     context.screen.show(&view, |view| {
         format!(
-            "{} is node {id}: give it a certificate of that id, `node_id = {id}` and `join = true` \
-             in its config, start it, then `strongroom node promote {}`\n",
+            "Added {} as node {id}. Issue a certificate for that ID, set `node_id = {id}` and \
+             `join = true` in its config, start it, then run `strongroom node promote {}`\n",
             view.name,
             view.name,
             id = view.node_id
@@ -191,9 +191,9 @@ pub(super) async fn remove(arguments: &ChangeArgs, context: &Context) -> Result<
 fn show(view: ChangedView, context: &Context) -> Result<()> {
     let (done, node_id) = (view.done, view.node_id);
     context.screen.show(&view, |view| match view.done {
-        true => format!("node {} is {}\n", view.node_id, view.change),
+        true => format!("node {} {}\n", view.node_id, view.change),
         false => format!(
-            "node {} is being {}: look with `strongroom node list`\n",
+            "node {} is being {}; check the progress with `strongroom node list`\n",
             view.node_id, view.change
         ),
     })?;
@@ -202,11 +202,11 @@ fn show(view: ChangedView, context: &Context) -> Result<()> {
     }
     Err(CliError::new(
         Code::DeadlineExceeded,
-        format!("the change of node {node_id} has begun and is not over yet"),
+        format!("the membership change for node {node_id} has started but has not finished"),
     )
     .with_remedy(
-        "it goes on by itself; `strongroom node list` says what it waits for, `strongroom node \
-         abandon-change` gives it up",
+        "the change continues in the background; run `strongroom node list` to see what it is \
+         waiting for, or `strongroom node abandon-change` to cancel it",
     ))
 }
 
@@ -238,16 +238,16 @@ pub(super) async fn abandon(context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
     let request = v1::AbandonChangeRequest { write_id: Some(client.next_write_id()) };
     let answer = client
-        .call("giving up the change", |channel| {
+        .call("canceling the membership change", |channel| {
             let request = request.clone();
             async move { FleetClient::new(channel).abandon_change(request).await }
         })
         .await?;
     context.screen.show(&serde_json::json!({ "abandoned": !answer.done }), |_| {
         if answer.done {
-            "the change of voters was already made\n".to_owned()
+            "The membership change had already finished.\n".to_owned()
         } else {
-            "the change of voters is given up\n".to_owned()
+            "Canceled the membership change.\n".to_owned()
         }
     })
 }
@@ -275,12 +275,17 @@ pub(super) async fn relocate(arguments: MoveArgs, context: &Context) -> Result<(
     if !known {
         return Err(CliError::new(
             Code::DeadlineExceeded,
-            format!("the new address of node {node_id} is recorded, but not known to all yet"),
+            format!(
+                "the new address of node {node_id} is recorded, but has not reached all \
+                 coordinators yet"
+            ),
         )
-        .with_remedy("it goes on by itself; look with `strongroom node list`"));
+        .with_remedy(
+            "the change continues in the background; check it with `strongroom node list`",
+        ));
     }
     context.screen.show(&MovedView { node_id, address: arguments.address }, |view| {
-        format!("the fleet looks for node {} at {} from now on\n", view.node_id, view.address)
+        format!("The address of node {} is now {}\n", view.node_id, view.address)
     })
 }
 
@@ -293,7 +298,7 @@ pub(super) async fn transfer(arguments: &TransferArgs, context: &Context) -> Res
             FleetClient::new(channel).transfer_leader(request).await
         })
         .await?;
-    context
-        .screen
-        .show(&serde_json::json!({ "leader_id": node_id }), |_| format!("node {node_id} leads\n"))
+    context.screen.show(&serde_json::json!({ "leader_id": node_id }), |_| {
+        format!("node {node_id} is now the leader\n")
+    })
 }

@@ -18,12 +18,12 @@ use crate::when;
 /// Arguments of `node token`.
 #[derive(Debug, Args)]
 pub struct TokenArgs {
-    /// What people will call the coordinator: lower-case letters, digits and hyphens
+    /// Name of the new coordinator: lowercase letters, digits and hyphens
     pub name: String,
-    /// Where the other coordinators will reach it
+    /// Address at which the other coordinators will reach it
     #[arg(long, value_name = "HOST:PORT", value_parser = reachable)]
     pub address: String,
-    /// How long it can be used, in seconds; at most a day
+    /// Lifetime of the token in seconds, at most one day
     #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
     pub ttl: u64,
 }
@@ -42,7 +42,7 @@ pub(super) async fn make(arguments: TokenArgs, context: &Context) -> Result<()> 
     let root = operator.root_pin(context).await?;
     let status = members::status(&client).await?;
     let fleet = FleetId::from_slice(&status.fleet_id)
-        .map_err(|_| CliError::new(Code::Internal, "the status names no fleet"))?;
+        .map_err(|_| CliError::new(Code::Internal, "the coordinator's status has no fleet ID"))?;
     // Those that vote stay; who is only learning may be the next to go.
     let (voters, learners): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.voter);
     let addresses = voters.into_iter().chain(learners).map(|node| node.address.clone());
@@ -55,7 +55,7 @@ pub(super) async fn make(arguments: TokenArgs, context: &Context) -> Result<()> 
         ttl_ms: arguments.ttl.saturating_mul(1000),
     };
     let answer = client
-        .call("making the token", |channel| {
+        .call("creating the token", |channel| {
             let request = request.clone();
             async move { FleetClient::new(channel).create_join_token(request).await }
         })
@@ -63,9 +63,11 @@ pub(super) async fn make(arguments: TokenArgs, context: &Context) -> Result<()> 
     if answer.root_sha256[..] != root {
         return Err(CliError::new(
             Code::WrongFleet,
-            "the fleet's root certificate is not the one this operator trusts",
+            "the fleet's root CA certificate differs from the one that you trust",
         )
-        .with_remedy("compare the ca of operator.toml with the coordinators' tls/ca.pem"));
+        .with_remedy(
+            "compare the `ca` file in operator.toml with tls/ca.pem on the coordinators",
+        ));
     }
     let view = TokenView {
         token: token.to_text().to_string(),
@@ -76,11 +78,12 @@ pub(super) async fn make(arguments: TokenArgs, context: &Context) -> Result<()> 
     };
     context.screen.show(&view, |view| {
         format!(
-            "One-time token for {} at {}, until {}. Run on that host:\n\n  \
+            "Created a one-time token for {} at {}. It expires at {}. On that host, run:\n\n  \
              strongroom coordinator join {} --dir {} --listen {}\n\n\
-             Add --metrics-listen HOST:9464 for Prometheus.\n\
-             Whoever has the token can join in its place: send it by a way you trust. It is not shown \
-             again.\n",
+             Add --metrics-listen HOST:9464 to serve Prometheus metrics.\n\
+             Anyone with the token can join as this coordinator, so send it over a secure \
+             channel.\n\
+             It is not shown again.\n",
             view.name,
             view.address,
             view.expires,

@@ -25,15 +25,16 @@ const TTL_MS: u64 = 10 * 60 * 1000;
 /// Arguments of `operator recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// What the admin is called; what this name had becomes void
+    /// Name of the admin. Existing certificates with this name are revoked
     #[arg(default_value = "admin")]
     pub name: String,
-    /// The config file of the coordinator on this host
+    /// Config file of the coordinator on this host
     #[arg(long, env = "STRONGROOM_CONFIG", value_name = "FILE")]
     pub config: PathBuf,
     #[command(flatten)]
     recovery: RecoveryArgs,
-    /// Directory for operator.toml and what it names: absent, or empty [default: as of --operator-dir]
+    /// Directory for operator.toml and the credentials. It must be empty or not exist [default: the
+    /// --operator-dir directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }
@@ -79,7 +80,7 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<Enr
         ..v1::CreateEnrolTokenRequest::default()
     };
     let answer = client
-        .call("letting an admin in", |channel| {
+        .call("granting admin access", |channel| {
             let request = request.clone();
             async move { EnrolmentClient::new(channel).create_enrol_token(request).await }
         })
@@ -91,9 +92,9 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<Enr
     token.root = known.find(|root| root[..] == answer.root_sha256[..]).ok_or_else(|| {
         CliError::new(
             Code::WrongFleet,
-            "the fleet's root certificate is not one that this coordinator's files name",
+            "the fleet's root CA certificate is not in this coordinator's CA file",
         )
-        .with_remedy("start the coordinator, so that it takes the newest over, and do this again")
+        .with_remedy("start the coordinator so that it updates its CA file, then retry")
     })?;
     enrolling::operator(&token, &directory, env).await
 }

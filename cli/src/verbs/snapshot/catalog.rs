@@ -44,7 +44,7 @@ impl CatalogView {
         self.rejected.extend(cluster.rejected.iter().map(backup));
         if let Some(key) = cluster.new_signing_key.map(|key| key.fingerprint()) {
             screen.warn(&format!(
-                "the snapshot does not know signing key {key} of cluster {name}; compare it with \
+                "signing key {key} of cluster {name} is not in the snapshot; compare it with \
                  `strongroom agent keys` on that cluster"
             ));
         }
@@ -136,14 +136,14 @@ async fn read_records(client: &Client) -> std::result::Result<Vec<(String, Vec<u
         let opened = RestoreClient::new(channel).read_catalog(v1::ReadCatalogRequest {}).await;
         opened.map_err(|status| match status.code() {
             tonic::Code::Unimplemented => {
-                ApiError::new(Code::InvalidConfig, "the coordinator is of an older release").into()
+                ApiError::new(Code::InvalidConfig, "the coordinator runs an older release").into()
             }
             _ => status,
         })
     });
     let mut parts = opening.await?;
     let mut records: BTreeMap<String, Vec<u8>> = BTreeMap::new();
-    let timed_out = |_| ApiError::new(Code::DeadlineExceeded, "the bucket does not answer");
+    let timed_out = |_| ApiError::new(Code::DeadlineExceeded, "timed out waiting for the bucket");
     while let Some(part) =
         tokio::time::timeout(READ_TIMEOUT, parts.message()).await.map_err(timed_out)??
     {

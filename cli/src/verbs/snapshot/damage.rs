@@ -50,15 +50,17 @@ impl DamageView {
     /// One sentence for people.
     pub(super) fn describe(&self, points: u64) -> String {
         let lost = self.lost_points.len() as u64;
-        let points = count(points, "point");
+        let points = count(points, "backup");
         let mut text = match lost {
-            0 => format!("nothing of its {points} is lost"),
-            _ => format!("of its {points}, {lost} are not whole: {}", named(&self.lost_points)),
+            0 => format!("nothing was lost from its {points}"),
+            _ => format!(
+                "{lost} of its {points} cannot be fully restored: {}",
+                named(&self.lost_points)
+            ),
         };
         if !self.state_is_proved {
             text.push_str(
-                "; the end of the file is missing, and nothing else proves that what it says of points \
-                 is as it was saved",
+                "; the end of the file is missing, so its backup metadata cannot be verified",
             );
         }
         text
@@ -66,14 +68,11 @@ impl DamageView {
 
     /// What a verb ends with that has done what it could.
     pub(super) fn into_error(self, points: u64) -> CliError {
-        CliError::new(
-            Code::Partial,
-            format!("the snapshot was damaged: {}", self.describe(points)),
-        )
-        .with_remedy(
-            "let every cluster back up now; another copy of the snapshot, or an older one, may have what \
-             is not whole",
-        )
+        CliError::new(Code::Partial, format!("the snapshot was damaged: {}", self.describe(points)))
+            .with_remedy(
+                "back up every cluster now; another copy of the snapshot, or an older one, may \
+             contain the missing data",
+            )
     }
 }
 
@@ -102,7 +101,8 @@ fn refuse(error: &SnapshotFileError, path: &Path) -> (CliError, Option<Usable>) 
     let salvaged =
         input_file::open_regular(path).ok().and_then(|file| snapshot_file::salvage(file).ok());
     let Some(usable) = salvaged else {
-        let remedy = "use another copy, or an older snapshot: nothing of this file can be restored";
+        let remedy =
+            "use another copy or an older snapshot: nothing can be restored from this file";
         return (refused.with_remedy(remedy), None);
     };
     let points = usable.counts.points;
@@ -110,8 +110,8 @@ fn refuse(error: &SnapshotFileError, path: &Path) -> (CliError, Option<Usable>) 
         .map(|damage| damage.describe(points))
         .unwrap_or_default();
     let refused = refused.with_remedy(format!(
-        "use another copy; where there is none, `strongroom fleet init --from-snapshot` and `strongroom \
-         snapshot restore` take what is whole with --partial: {whole}"
+        "use another copy; if there is none, pass --partial to `strongroom fleet init \
+         --from-snapshot` and `strongroom snapshot restore` to restore the intact part: {whole}"
     ));
     (refused, Some(usable))
 }

@@ -19,15 +19,15 @@ use crate::error::{CliError, Result};
 /// Arguments of `snapshot fetch`.
 #[derive(Debug, Args)]
 pub struct FetchArgs {
-    /// The file to write; it must not exist
+    /// File to write. It must not exist
     pub file: PathBuf,
-    /// A coordinator's config, or a file with its section [snapshots] alone
+    /// Coordinator config, or a file with only its [snapshots] section
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// This one, by its name there [default: the newest]
+    /// Name of the snapshot to download [default: the newest]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// Keep the file also where it is damaged
+    /// Keep the file even if it is damaged
     #[arg(long)]
     pub partial: bool,
 }
@@ -48,7 +48,7 @@ pub(super) async fn run(arguments: &FetchArgs, context: &Context) -> Result<()> 
     let is_damaged = found.as_ref().is_err_and(|error| error.code() == Code::Damaged);
     let published = match &found {
         Err(_) if !(is_damaged && arguments.partial) => Ok(()),
-        _ => publish(&partial, out).map_err(|error| CliError::io("name", out, &error)),
+        _ => publish(&partial, out).map_err(|error| CliError::io("create", out, &error)),
     };
     // Nothing half-done stays under any name; the first error is the one to tell.
     let _ = std::fs::remove_file(&partial);
@@ -58,7 +58,7 @@ pub(super) async fn run(arguments: &FetchArgs, context: &Context) -> Result<()> 
         Err(_) if is_damaged && arguments.partial => return inspect(out, context).await.map(drop),
         Err(error) if is_damaged => {
             return Err(error.and_remedy(
-                "--name takes an older one from there, and --partial keeps this one as it is",
+                "pass --name to fetch an older snapshot, or --partial to keep this damaged one",
             ));
         }
         found => found?,
@@ -71,7 +71,10 @@ fn fetch(shelf: &Shelf, name: Option<String>, to: &Path) -> Result<String> {
     let name = match name {
         Some(name) => name,
         None => shelf.newest()?.ok_or_else(|| {
-            ApiError::new(Code::NothingMatches, "no scheduled snapshot lies there")
+            ApiError::new(
+                Code::NothingMatches,
+                "no scheduled snapshot found in the configured location",
+            )
         })?,
     };
     let mut from = shelf.read(&name)?;

@@ -47,26 +47,26 @@ const SETTLE_PAUSE: Duration = Duration::from_millis(250);
 /// Arguments of `snapshot restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The snapshot
+    /// Snapshot file
     #[arg(required_unless_present = "abandon")]
     pub file: Option<PathBuf>,
     /// The fleet's recovery key, which proves that what is restored can be opened
     #[command(flatten)]
     recovery: RecoveryArgs,
-    /// Take bundles that the snapshot lacks from this directory too, such as the `bundles` of an old
-    /// data directory; can be said several times
+    /// Also look for bundles in this directory, such as `bundles` in an old data directory. Can be
+    /// repeated
     #[arg(long, value_name = "DIR")]
     pub bundles_from: Vec<PathBuf>,
-    /// Take what is whole of a damaged snapshot, and name the points that are not
+    /// Restore the intact part of a damaged snapshot and list the affected backups
     #[arg(long)]
     pub partial: bool,
-    /// Restore although the fleet has another name than the snapshot's
+    /// Restore even if the fleet's name differs from the name in the snapshot
     #[arg(long)]
     pub force: bool,
     /// Do not read the bucket's catalog; backups made after the snapshot are lost
     #[arg(long)]
     pub skip_catalog: bool,
-    /// Give up the restore that is under way, and leave the fleet empty
+    /// Cancel the restore in progress and leave the fleet empty
     #[arg(long, conflicts_with_all = [
         "file", "recovery_key", "share", "shares", "bundles_from", "force", "partial",
         "skip_catalog"
@@ -102,31 +102,35 @@ struct RestoredView {
 impl RestoredView {
     fn describe(&self) -> String {
         let absent = match (self.bundles_absent, self.bundles_in_bucket) {
-            (0, 0) => "all there".to_owned(),
+            (0, 0) => "none missing".to_owned(),
             (0, left) => format!(
-                "{} not fetched from the bucket: look at [bucket] and `strongroom finding list`",
+                "{} not fetched from the bucket; check [bucket] in the config and `strongroom \
+                 finding list`",
                 count(left, "bundle")
             ),
             (absent, _) => format!(
-                "{} on no coordinator: points that need them are marked absent",
+                "{} missing on every coordinator; the affected backups are marked absent",
                 count(absent, "bundle")
             ),
         };
         let before = match (self.restored_before, self.bundles_sent) {
             (false, _) => "",
-            (true, 0) => " before, and nothing was changed now",
-            (true, _) => " before; bundles that the fleet lacked were brought now",
+            (true, 0) => " in an earlier run; nothing was changed",
+            (true, _) => " in an earlier run; missing bundles were uploaded now",
         };
         format!(
-            "restored {}{before}\nfleet    {} ({}), now generation {}\nstate    {}, {}\n{}bundles  {} sent, \
-             {absent}\n\nAgents go on by themselves. Make sure that no coordinator of the old fleet \
-             runs any more.\n",
+            "restored {}{before}\n\
+             fleet    {} ({}), now generation {}\n\
+             state    {}, {}\n\
+             {}bundles  {} sent, {absent}\n\n\
+             Agents resume automatically. Make sure that all coordinators of the old fleet are \
+             shut down.\n",
             agent::shown::path(&self.file),
             agent::shown::plain(&self.fleet),
             self.fleet_id,
             self.generation,
             count(self.clusters, "cluster"),
-            count(self.points, "point"),
+            count(self.points, "backup"),
             self.catalog.describe(),
             self.bundles_sent,
         )
@@ -138,7 +142,7 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
     if arguments.abandon {
         let request = v1::AbandonRestoreRequest { write_id: Some(client.next_write_id()) };
         client
-            .call("giving the restore up", |channel| {
+            .call("canceling the restore", |channel| {
                 let request = request.clone();
                 async move { RestoreClient::new(channel).abandon(request).await }
             })
@@ -148,11 +152,11 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
             abandoned: bool,
         }
         return context.screen.show(&Abandoned { abandoned: true }, |_| {
-            "the restore is given up; the fleet is empty\n".to_owned()
+            "Canceled the restore. The fleet is empty.\n".to_owned()
         });
     }
     let Some(file) = &arguments.file else {
-        return Err(CliError::usage("give a snapshot"));
+        return Err(CliError::usage("missing snapshot file"));
     };
     let recovery = arguments.recovery.require()?;
     let mut found = damage::open(file, arguments.partial, context).await?;
@@ -214,7 +218,7 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
 /// a root whose key does not open any more is noticed before the fleet is asked for anything.
 fn check_key(found: &Usable, recovery: &Recovery) -> Result<()> {
     let fleet = found.state.fleet().ok_or_else(|| {
-        CliError::new(Code::Damaged, "the snapshot names no recovery key: it holds no fleet")
+        CliError::new(Code::Damaged, "the snapshot contains no fleet and therefore no recovery key")
     })?;
     let known = KeyFingerprint::of_recovery_key(&fleet.recovery.hpke, &fleet.recovery.signing);
     recovery.check(known, "the snapshot's fleet")?;
@@ -225,9 +229,9 @@ fn check_key(found: &Usable, recovery: &Recovery) -> Result<()> {
     opened.map(drop).map_err(|error| {
         CliError::new(
             error.code(),
-            format!("the snapshot's certificate authority cannot be opened: {}", error.message()),
+            format!("cannot decrypt the snapshot's CA: {}", error.message()),
         )
-        .with_remedy("use another snapshot, from before it was damaged")
+        .with_remedy("use an older snapshot from before the damage")
     })
 }
 
@@ -323,13 +327,13 @@ impl Restoring<'_> {
             if !error.code().is_retryable() || fruitless == TRIES_MAX {
                 self.bar.finish_and_clear();
                 return Err(error.and_remedy(
-                    "the same command goes on where this one ended; `strongroom snapshot restore \
-                     --abandon` gives the restore up",
+                    "run the same command to resume, or `strongroom snapshot restore --abandon` \
+                     to cancel the restore",
                 ));
             }
             retries += 1;
             self.context.screen.warn(&format!(
-                "the restore was interrupted ({}: {}); it goes on through another coordinator",
+                "the restore was interrupted ({}: {}); resuming with another coordinator",
                 error.code(),
                 error.message()
             ));
@@ -444,7 +448,7 @@ impl Restoring<'_> {
         match sent {
             // One copy among others: the next directory may have a better one.
             Err(error) if [Code::DigestMismatch, Code::Damaged].contains(&error.code()) => {
-                self.context.screen.warn(&format!("{shown} is damaged and is left out: {error}"));
+                self.context.screen.warn(&format!("skipping damaged bundle {shown}: {error}"));
                 self.bad.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
                 Ok(())
             }
@@ -468,7 +472,8 @@ impl Restoring<'_> {
                 Entry::Bundle(id) => self.send_bundle(id, item).await,
             }
         };
-        let silent = |_| ApiError::new(Code::DeadlineExceeded, "a coordinator went silent");
+        let silent =
+            |_| ApiError::new(Code::DeadlineExceeded, "timed out waiting for a coordinator");
         tokio::time::timeout(limit, sending).await.map_err(silent)??;
         match entry {
             Entry::State => self.done().state = true,
@@ -498,7 +503,7 @@ impl Restoring<'_> {
         if received >= self.found.state_bytes || self.begun.received >= self.found.state_bytes {
             return Ok(());
         }
-        Err(ApiError::new(Code::Unavailable, "the state did not arrive to its end"))
+        Err(ApiError::new(Code::Unavailable, "the upload of the state was incomplete"))
     }
 
     async fn send_bundle(&self, id: BundleId, item: Item) -> std::result::Result<(), ApiError> {
@@ -532,7 +537,7 @@ async fn ask_begin(
     let request =
         v1::BeginRestoreRequest { write_id: Some(client.next_write_id()), ..request.clone() };
     let begun = client
-        .call("beginning the restore", |channel| {
+        .call("starting the restore", |channel| {
             let request = request.clone();
             async move { RestoreClient::new(channel).begin(request).await }
         })

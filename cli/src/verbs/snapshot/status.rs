@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::error::Result;
 use crate::listing;
-use crate::output::count;
+use crate::output::{count, is_wide};
 use crate::{operator, when};
 
 /// Findings that are about snapshots.
@@ -100,27 +100,31 @@ impl SnapshotsView {
 
     fn describe(&self, now: LogTime) -> String {
         let mut text = match &self.last_good {
-            None => "last good   none: no schedule has saved one yet (see [snapshots] in the \
-                     coordinators' config), and what `snapshot save` made is not counted here\n"
-                .to_owned(),
+            None => {
+                "last good   none: no scheduled snapshot has been saved (see [snapshots] in the \
+                 coordinator config); manual snapshots are not listed here\n"
+                    .to_owned()
+            }
             Some(good) => {
                 let age = when::age(LogTime::from_millis(good.ended_ms), now);
+                let position = if is_wide() {
+                    let entries = count(self.entries_since.unwrap_or(0), "entry");
+                    format!("log index   {} in term {}, {entries} ago\n", good.log_index, good.term)
+                } else {
+                    String::new()
+                };
                 format!(
-                    "last good   {} ago, {}\nwhere       {} in {}\nof          log index {} in term \
-                     {}, {} ago\ntook        {} ms\n",
+                    "last good   {} ago, {}\nlocation    {} in {}\nduration    {} ms\n{position}",
                     age,
                     ByteCount::new(good.bytes),
                     plain(&good.name),
                     plain(&good.target),
-                    good.log_index,
-                    good.term,
-                    count(self.entries_since.unwrap_or(0), "entry"),
                     good.took_ms,
                 )
             }
         };
         if let Some(last) = &self.last {
-            text.push_str(&format!("last        {}: {}\n", last.ended, plain(&last.problem)));
+            text.push_str(&format!("last try    {}: {}\n", last.ended, plain(&last.problem)));
         }
         if self.generation > 0 {
             text.push_str(&format!("generation  {}\n", self.generation));
@@ -172,7 +176,7 @@ mod tests {
         let view = SnapshotsView::of(&status);
         assert_eq!((view.entries_since, view.last.is_some()), (Some(20), true));
         let text = view.describe(LogTime::from_millis(3_660_000));
-        for part in ["fleet-7.snapshot in file:///backups", "20 entries ago", "the disk is full"] {
+        for part in ["fleet-7.snapshot in file:///backups", "duration", "the disk is full"] {
             assert!(text.contains(part), "{part} in {text}");
         }
         let same = v1::GetStatusResponse {

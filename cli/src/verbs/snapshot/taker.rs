@@ -28,13 +28,14 @@ pub(super) fn require_lasting(admin: &TlsMaterial, found: &Usable) -> Result<()>
     Err(CliError::new(
         Code::Conflict,
         format!(
-            "in the snapshot the certificates of operator {name} were revoked or replaced: once it is \
-             restored, this one would count for nothing. Nothing was changed"
+            "the snapshot lists the certificates of user {name} as revoked or replaced, so the \
+             restore would lock you out. Nothing was changed"
         ),
     )
     .with_remedy(
-        "restore as an admin whom the snapshot does not know: `strongroom operator add NAME --role admin`, \
-         then `strongroom operator enroll`; where certificates come from elsewhere, take one of another name",
+        "restore as an admin who is not in the snapshot: run `strongroom operator add NAME --role \
+         admin`, then `strongroom operator enroll`; with an external CA, use a certificate with a \
+         different name",
     ))
 }
 
@@ -55,10 +56,10 @@ pub(super) async fn require(
             if !said.is_empty() && said[..] != key.as_bytes()[..] {
                 return Err(CliError::new(
                     Code::WrongFleet,
-                    "the snapshot's fleet has another recovery key than this one",
+                    "the snapshot's recovery key differs from this fleet's",
                 )
                 .with_remedy(
-                    "begin the coordinators with `strongroom fleet init --from-snapshot`",
+                    "initialize the coordinators with `strongroom fleet init --from-snapshot`",
                 ));
             }
         }
@@ -70,12 +71,13 @@ pub(super) async fn require(
             return Err(CliError::new(
                 Code::UnsupportedVersion,
                 format!(
-                    "the snapshot is of level {needed}, and the coordinators work with {}",
+                    "the snapshot requires feature level {needed}, but the coordinators are at \
+                     level {}",
                     status.level
                 ),
             )
             .with_remedy(
-                "run the strongroom that saved it, or a newer one, on every coordinator",
+                "upgrade every coordinator to the release that saved the snapshot, or a newer one",
             ));
         }
         tokio::time::sleep(LEVEL_PAUSE).await;
