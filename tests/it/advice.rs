@@ -41,7 +41,11 @@ async fn advice_on_origin_and_freshness_ends_when_this_machine_knows_the_cluster
     let pin = async |fingerprint: &str| {
         cli.run(&["cluster", "pin", cluster, "--fingerprint", fingerprint]).await
     };
-    pin(&"ab".repeat(32)).await.assert_refused("another key", Code::WrongKey, &["pin nothing"]);
+    pin(&"ab".repeat(32)).await.assert_refused(
+        "another key",
+        Code::WrongKey,
+        &["do not approve or pin"],
+    );
     assert_eq!(unproven(&moments[1]).await, [true, true]);
     let keys = cli.json(&["agent", "keys", "--dir", text(agent.directory())]).await;
     let _ = pin(&tests::agent::text(&keys, "signing_key_fingerprint")).await.success();

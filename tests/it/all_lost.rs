@@ -146,7 +146,7 @@ async fn operations_all_lost_is_followed_word_by_word() {
     })
     .await;
     let restored = page.run_in(&hosts[0], &variables).await;
-    assert!(restored.contains("generation 1") && restored.contains("all there"), "{restored}");
+    assert!(restored.contains("generation 1") && restored.contains("none missing"), "{restored}");
 
     let new = [("NEW", "coordinator-b"), ("NEW_ADDRESS", &*addresses[1])];
     let printed = page.run_in(&hosts[0], &new).await;

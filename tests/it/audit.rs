@@ -349,7 +349,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     assert_eq!(acts.as_array().map(Vec::len), Some(2), "{acts}");
     viewer.json(&["audit", "verify", "--continues", &later]).await;
     let refused = alone.run(&["audit", "verify", &export, "--continues", &later]).await;
-    refused.assert_refused("of before", Code::Rollback, &["does not go on"]);
+    refused.assert_refused("of before", Code::Rollback, &["does not continue"]);
     // Whatever is changed in it is found.
     let text = std::fs::read_to_string(&export).expect("read");
     let lines: Vec<&str> = text.lines().collect();

@@ -90,14 +90,14 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
     ];
     let before = std::fs::read(&harbour.tls().ca).expect("ca.pem");
     let said = page.run_in(&host, &variables).await;
-    assert!(said.contains("authority    1 follows"), "{said}");
+    assert!(said.contains("rotated to number 1"), "{said}");
     until_so("all that runs has moved on", async || {
         let _ = harbour.backup().await.success();
         left(&status(&fleet).await) == ["agent quay", "operator ann"]
     })
     .await;
     let shown = page.run_in(&host, &variables).await;
-    assert!(shown.contains("needs it     agent quay"), "{shown}");
+    assert!(shown.contains("used by      agent quay"), "{shown}");
     let refused = fleet.operate(0, &["fleet", "authority", "end"]).await;
     refused.assert_refused("somebody is left", Code::Conflict, &["authority status"]);
     // One comes with the next verb, the other when it is started.
@@ -106,7 +106,7 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
     until_so("everybody has", async || left(&status(&fleet).await).is_empty()).await;
     until_so("people are told that it may be ended", async || overlaps(&fleet).await).await;
     let ended = page.run_in(&host, &variables).await;
-    assert!(ended.contains("counts no more"), "{ended}");
+    assert!(ended.contains("no longer trusted"), "{ended}");
 
     until_so("nothing is left to do", async || !overlaps(&fleet).await).await;
 

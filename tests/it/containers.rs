@@ -42,7 +42,7 @@ async fn container_founds_a_fleet_by_environment_and_runs_it_at_every_start() {
         fleet.hosts[0].kill();
     }
     let other = Cli::finish(founding(&fleet.hosts[0], "other")).await;
-    other.assert_refused("another fleet's home", Code::WrongFleet, &["fleet home", "of other"]);
+    other.assert_refused("another fleet's home", Code::WrongFleet, &["fleet home", "not other"]);
     // It is the same fleet still.
     fleet.hosts[0].start();
     fleet.serves().await;

@@ -160,7 +160,7 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
     assert!(fleet.json(0, &["cluster", "list"]).await.as_array().expect("a list").is_empty());
     let mut agent = Enrolled::in_directory(&fleet, "harbour");
     let cut = agent.enroll(&token[..token.len() - 1], &[]).await;
-    cut.assert_refused("a cut token", Code::InvalidArgument, &["cut short or mistyped"]);
+    cut.assert_refused("a cut token", Code::InvalidArgument, &["truncated or mistyped"]);
     let named = agent.enroll(&token, &["--name", "quay"]).await;
     named.assert_refused("another name", Code::WrongCluster, &["for cluster harbour", "quay"]);
     let enrolled = agent.enroll(&token, &[]).await.success().json();
@@ -270,7 +270,7 @@ async fn enroll_notices_a_coordinator_with_a_recovery_key_of_its_own() {
     });
     let agent = Enrolled::in_directory(&fleet, "harbour");
     let refused = agent.enroll(token, &[]).await;
-    let parts = ["another recovery key than the token pins", "do not trust"];
+    let parts = ["a recovery key that does not match the token", "do not trust"];
     refused.assert_refused("a recovery key of its own", Code::Unauthenticated, &parts);
     assert!(!agent.directory.join("agent.toml").exists());
     // The token is used up by this key, and good for it once the coordinator says what is true.
@@ -354,7 +354,7 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     let refused = operate(&ann, &["operator", "revoke", "bob"]).await;
     refused.assert_refused("a viewer", Code::PermissionDenied, &["role admin"]);
     let typo = operate(&bob, &["operator", "revoke", "annn"]).await;
-    typo.assert_refused("a typo", Code::NothingMatches, &["nobody was revoked", "mean ann?"]);
+    typo.assert_refused("a typo", Code::NothingMatches, &["nothing was revoked", "mean ann?"]);
     let done = fleet.json(0, &["operator", "revoke", "bob"]).await;
     assert_eq!((&done["revoked"], &done["was_known"]), (&true.into(), &true.into()));
     let status = ended(cut).await;

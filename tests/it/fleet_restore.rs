@@ -278,7 +278,7 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
     assert!(saved["bundles"].as_u64() > Some(0), "{saved}");
     let inspecting = Cli::alone().command_for_people(&["snapshot", "inspect", file]);
     let shown = Cli::finish(inspecting).await.success().stdout;
-    let words = format!("good, but no coordinator had {gone} bundle");
+    let words = format!("intact, but missing {gone} bundle");
     assert!(shown.contains(&words), "{words} in {shown}");
 
     // Restored with a directory of bundles that survived: nothing is missing.
@@ -297,7 +297,8 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
     let mut bytes = std::fs::read(&before.snapshot).expect("the file");
     let whole = bytes.clone();
     let middle = bytes.len() / 2;
-    for (damage, said) in [(1, "nothing of its 2 points is lost"), (3 << 20, "harbour@1000001")] {
+    for (damage, said) in [(1, "nothing was lost from its 2 backups"), (3 << 20, "harbour@1000001")]
+    {
         bytes[middle..middle + damage].iter_mut().for_each(|byte| *byte = !*byte);
         std::fs::write(&before.snapshot, &bytes).expect("written");
         let refused = before.agent.cli.run(&before.restore(&key)).await;
@@ -393,6 +394,6 @@ async fn snapshot_restore_opens_the_authority_before_anything_else() {
     let admin = fleet.operator(Role::Admin);
     let admin = Cli::for_fleet(&fleet.scratch("admin"), &fleet.addresses(), admin.files());
     let refused = admin.run(&arguments).await;
-    let parts = ["certificate authority cannot be opened"];
+    let parts = ["cannot decrypt the snapshot's CA"];
     refused.assert_refused("no authority", Code::Damaged, &parts);
 }

@@ -113,7 +113,7 @@ async fn fleet_init_bad_input_is_refused_and_leaves_nothing() {
         ("no address", ["--listen", "nowhere"], Code::InvalidArgument, &["HOST:PORT"]),
         ("everywhere", ["--listen", "0.0.0.0:7401"], Code::InvalidArgument, &["--advertise"]),
         ("no port", ["--advertise", "one.example"], Code::InvalidArgument, &["HOST:PORT"]),
-        ("in use", ["--dir", &there], Code::AlreadyExists, &["file", "choose another"]),
+        ("in use", ["--dir", &there], Code::AlreadyExists, &["file", "different directory"]),
     ] {
         let mut arguments = vec!["fleet", "init"];
         let usual = [
@@ -304,7 +304,7 @@ async fn founded_again_while_it_runs(fleet: &Founded) {
     let again = ["fleet", "init", "--from-snapshot", &snapshot, "--recovery-key", &key];
     let again = [&again[..], &["--dir", &directory, "--listen", fleet.hosts[3].address()]].concat();
     let done = fleet.hosts[3].run(&again).await;
-    let parts = ["a majority of its coordinators runs", "coordinator-2", "node remove", "--trial"];
+    let parts = ["a quorum of its coordinators", "coordinator-2", "node remove", "--trial"];
     done.assert_refused("a fleet that runs", Code::Conflict, &parts);
     assert!(!Path::new(&directory).exists());
     let trial = fleet.hosts[3].run(&[&again[..], &["--trial"]].concat()).await.success().json();
@@ -325,14 +325,18 @@ async fn join_refuses_a_coordinator_that_is_not_of_the_tokens_fleet() {
     fleet.hosts[0].start();
     fleet.serves().await;
     let done = fleet.join(1, &token).await;
-    done.assert_refused("an impostor", Code::WrongFleet, &["another fleet", "look who listens"]);
+    done.assert_refused(
+        "an impostor",
+        Code::WrongFleet,
+        &["another fleet", "what is listening there"],
+    );
     let done = fleet.join(1, &token[..token.len() - 1]).await;
-    done.assert_refused("a cut token", Code::InvalidArgument, &["cut short or mistyped"]);
+    done.assert_refused("a cut token", Code::InvalidArgument, &["truncated or mistyped"]);
     // A directory that belongs to a coordinator of another fleet.
     let mine = fleet.token(1, &[]).await;
     let _ = fleet.join(1, &mine).await.success();
     let done = fleet.join(1, &token).await;
-    done.assert_refused("another fleet's home", Code::WrongFleet, &["another directory"]);
+    done.assert_refused("another fleet's home", Code::WrongFleet, &["different --dir"]);
     let again = fleet.join(1, &mine).await.success().json();
     assert_eq!((&again["already"], &again["node_id"]), (&true.into(), &2.into()));
 }

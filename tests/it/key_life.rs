@@ -395,7 +395,7 @@ async fn key_rotate_renews_living_and_lost_clusters_and_both_keys_work_until_it_
         finish.extend(["--share", share]);
     }
     let refused = agent.cli.run(&finish).await;
-    refused.assert_refused("the new shares", Code::WrongKey, &["1 key bundle could not"]);
+    refused.assert_refused("the new shares", Code::WrongKey, &["cannot re-encrypt 1 key bundle"]);
     let mut finish = vec!["key", "rotate", "--finish-for", "village"];
     for share in &old_shares {
         finish.extend(["--share", share]);

@@ -217,7 +217,7 @@ async fn operations_recovery_key_is_followed_word_by_word() {
     let mut page = Runbook::open(&fleet, "recovery-key.md", &[]);
     let new = fleet.scratch("new").join("keys");
     let made = page.run(&[("KEYS", text(&new))]).await;
-    assert!(made.contains("any 3 of them rebuild the key"), "{made}");
+    assert!(made.contains("any 3 of them reconstruct the key"), "{made}");
     assert!(made.contains("share-5-of-5.txt") && !made.contains("srshare1"), "{made}");
 
     let [one, two, three] = fleet.recovery_shares();
@@ -232,9 +232,9 @@ async fn operations_recovery_key_is_followed_word_by_word() {
         ("SHARE_3", text(&three)),
     ];
     let attested = page.run(&variables).await;
-    assert!(attested.contains("share 1 of 5 is whole"), "{attested}");
+    assert!(attested.contains("Share 1 of 5 is intact"), "{attested}");
     let verified = page.run(&variables).await;
-    assert!(verified.contains("open harbour@1"), "{verified}");
+    assert!(verified.contains("decrypt harbour@1"), "{verified}");
     page.run(&variables).await;
     page.finish();
 

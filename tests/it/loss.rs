@@ -159,10 +159,10 @@ async fn operations_the_bucket_alone_brings_the_fleet_back() {
         ("ADDRESS", &*address),
     ];
     let fetched = page.run_in(&host, &variables).await;
-    assert!(fetched.contains("fetched fleet-") && fetched.contains("good"), "{fetched}");
+    assert!(fetched.contains("fetched fleet-") && fetched.contains(": intact"), "{fetched}");
     page.run_in(&host, &variables).await;
     let restored = page.run_in(&host, &variables).await;
-    assert!(restored.contains("all there") && restored.contains("harbour@2"), "{restored}");
+    assert!(restored.contains("none missing") && restored.contains("harbour@2"), "{restored}");
     page.run_in(&host, &variables).await;
     let moved = page.run_in(&host, &variables).await;
     assert!(moved.contains("bucket"), "{moved}");

@@ -272,7 +272,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
     refused.assert_refused("a running node", Code::Busy, &["in use"]);
     fleet.node_mut(1).stop().await;
     let refused = Cli::alone().run(&sure).await;
-    refused.assert_refused("an unneeded recovery", Code::Conflict, &["a majority is there"]);
+    refused.assert_refused("an unneeded recovery", Code::Conflict, &["a quorum is available"]);
 
     for id in [2, 3] {
         fleet.node_mut(id).kill();
@@ -734,6 +734,6 @@ async fn recover_with_two_survivors_names_the_better_one() {
     command.args(["coordinator", "recover", "--force-single", "--config", text(&config)]);
     let done = Cli::finish(command).await;
     assert_ne!(done.exit, 0);
-    assert!(done.stderr.contains("recover that one instead"), "{}", done.stderr);
+    assert!(done.stderr.contains("recover that node instead"), "{}", done.stderr);
     assert!(done.stderr.contains("nothing was changed"), "{}", done.stderr);
 }

@@ -124,6 +124,7 @@ async fn save_while(
         "snapshot",
         "save",
         &shown,
+        "--output=wide",
         "--include-bundles",
         "--limit",
         &(10 << 20).to_string(),
@@ -132,14 +133,11 @@ async fn save_while(
     half_way(&out).await;
     happens(fleet, leader).await;
     let done = saving.await.expect("it ends").success();
-    assert!(done.stderr.contains("saving it again through the new leader"), "{done:?}");
+    assert!(done.stderr.contains("retrying with the new leader"), "{done:?}");
     let seen = Cli::alone().json(&["snapshot", "inspect", &shown]).await;
     assert_eq!(seen["verdict"], "good");
     let digest = seen["state_sha256"].as_str().expect("a digest");
-    assert!(
-        done.stdout.contains("saved and read back") && done.stdout.contains(digest),
-        "{done:?}"
-    );
+    assert!(done.stdout.contains("Saved and verified") && done.stdout.contains(digest), "{done:?}");
     (seen, leader)
 }
 

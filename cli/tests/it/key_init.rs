@@ -26,7 +26,7 @@ fn key_init_gives_each_holder_a_file_and_nobody_the_whole_key() {
     let mut shares = Vec::new();
     for name in files {
         assert_eq!(mode(&keys.join(name)), 0o600, "{name}");
-        assert!(made.stdout.contains(&format!("made         keys/{name}\n")), "{}", made.stdout);
+        assert!(made.stdout.contains(&format!("created      keys/{name}\n")), "{}", made.stdout);
         let text = std::fs::read_to_string(keys.join(name)).unwrap();
         if name != "recovery.pub" {
             shares.push(RecoveryShare::from_text(&text).unwrap());
@@ -49,7 +49,7 @@ fn key_init_gives_each_holder_a_file_and_nobody_the_whole_key() {
         (&3.into(), &5.into())
     );
     let status = run_in(directory.path(), ["key", "status", "--recovery-pub", "keys/recovery.pub"]);
-    let said = format!("5 of set {}; any 3 of them rebuild the key", shares[0].set().id());
+    let said = format!("5 in set {}; any 3 of them reconstruct the key", shares[0].set().id());
     assert!(status.stdout.contains(&said), "{}", status.stdout);
 }
 
@@ -103,7 +103,7 @@ fn key_init_whose_shares_nobody_saw_made_no_key() {
         .unwrap()
         .into();
     assert_eq!(ran.code, 1, "{}", ran.stderr);
-    assert!(ran.stderr.contains("no key was made"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("no key was created"), "{}", ran.stderr);
     assert_eq!(names(directory.path()), [""; 0]);
 }
 

@@ -15,7 +15,11 @@ fn key_init_makes_a_whole_private_key_once_and_only_where_asked() {
     let init = ["key", "init", "--out", "keys", "--seed-file", "keys/recovery.key"];
     let made = run_in(directory.path(), init);
     assert_eq!(made.code, 0, "{}", made.stderr);
-    assert!(made.stdout.contains("keys/recovery.key holds the whole key"), "{}", made.stdout);
+    assert!(
+        made.stdout.contains("keys/recovery.key contains the full private key"),
+        "{}",
+        made.stdout
+    );
     let key = directory.path().join("keys/recovery.key");
     assert_eq!(mode(&key), 0o600);
     assert_eq!(mode(&directory.path().join("keys")), 0o700);

@@ -169,7 +169,7 @@ fn every_verb_that_opens_takes_shares() {
     public.extend(three);
     let ran = holders.run(&public);
     assert_eq!(ran.code, 2, "{}", ran.stderr);
-    assert!(ran.stderr.contains("only the public half"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("only the public recovery key"), "{}", ran.stderr);
 }
 
 /// What is wrong with the shares, how they are given, and what is said.
@@ -217,7 +217,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
                 "other-3: share 3 is of set".into(),
                 set.clone(),
                 other_set.clone(),
-                "one set".into(),
+                "the same set".into(),
             ],
         ),
         (
@@ -261,7 +261,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             vec!["long: ".into(), "one share at a time".into()],
         ),
         ("empty", vec!["empty"], 7, "KEY_MISSING", vec!["empty: the share is missing".into()]),
-        ("absent", vec!["absent"], 7, "KEY_MISSING", vec!["no key file absent".into()]),
+        ("absent", vec!["absent"], 7, "KEY_MISSING", vec!["key file absent not found".into()]),
         (
             "the whole key",
             vec!["whole"],
@@ -284,7 +284,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             vec![
                 "forged: share 3 of set".into(),
                 "rebuild the key without it".into(),
-                "leave it out".into(),
+                "omit this share".into(),
             ],
         ),
         (
@@ -292,7 +292,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             vec!["other-1", "other-2", "other-4"],
             7,
             "WRONG_KEY",
-            vec!["sealed to recovery key".into(), "give shares of the recovery key".into()],
+            vec!["sealed to recovery key".into(), "shares of the expected recovery key".into()],
         ),
     ];
     for (what, shares, exit, code, said) in rows {
@@ -359,7 +359,11 @@ fn a_share_among_the_arguments_is_refused_and_not_repeated() {
             }
             let ran = holders.run(&verb.iter().chain(share).copied().collect::<Vec<_>>());
             assert_eq!(ran.code, 2, "{}", ran.stderr);
-            assert!(ran.stderr.contains("may not stand on the command line"), "{}", ran.stderr);
+            assert!(
+                ran.stderr.contains("do not pass a share on the command line"),
+                "{}",
+                ran.stderr
+            );
             let said = ran.stderr.to_lowercase();
             assert!(words[1..].iter().all(|word| !said.contains(word)), "{said}");
         }
@@ -381,7 +385,7 @@ fn key_attest_checks_one_share_alone() {
     let arguments = ["key", "attest", "--recovery-pub", "recovery.pub"];
     let ran = holders.run_with(&holders.text(2), &arguments);
     assert_eq!(ran.code, 0, "{}", ran.stderr);
-    assert!(ran.stdout.starts_with("share 2 of 5 is whole: "), "{}", ran.stdout);
+    assert!(ran.stdout.starts_with("Share 2 of 5 is intact."), "{}", ran.stdout);
     let two = format!("{}\n{}\n", holders.text(2), holders.text(1));
     assert_eq!(holders.run_with(&two, &arguments).code, 2);
     assert_eq!(holders.run_with("", &arguments).code, 7);
@@ -435,8 +439,8 @@ fn key_verify_opens_an_export_or_a_key_bundle_and_writes_nothing() {
     );
     assert_eq!(found["cluster_id"], "22".repeat(16));
     for (holders, more, code, said) in [
-        (&holders, &bundle[..], "WRONG_KEY", "rebuild another key than that of wraps.bundle"),
-        (&others, &bundle[..2], "INVALID_ARGUMENT", "without its wraps"),
+        (&holders, &bundle[..], "WRONG_KEY", "the recovery key of wraps.bundle"),
+        (&others, &bundle[..2], "INVALID_ARGUMENT", "without its wrapped keys"),
         (
             &others,
             &["--file", "config.bundle", "--wraps", "wraps.bundle"],
@@ -448,7 +452,7 @@ fn key_verify_opens_an_export_or_a_key_bundle_and_writes_nothing() {
             &others,
             &["--file", "point.srx", "--wraps", "wraps.bundle"],
             "INVALID_ARGUMENT",
-            "no key bundle",
+            "not a key bundle",
         ),
         (&others, &["--file", "share-1"], "INVALID_ARGUMENT", "not an exported point"),
         (&others, &["--file", "point.srx"], "WRONG_KEY", "sealed to recovery key"),

@@ -74,8 +74,8 @@ fn shares_typed_on_a_terminal_are_not_shown_and_slips_are_corrected_at_once() {
     terminal.types(&holders.text(4).replace(' ', ""));
     all += &terminal.shows("share 3 of 3 (not shown): ");
     terminal.types(&holders.text(5));
-    all += &terminal.shows("(compare it)");
-    assert!(all.contains("the shares of set"), "{all}");
+    all += &terminal.shows("agent keys`)");
+    assert!(all.contains("The shares of set"), "{all}");
     assert_unseen(&holders, &all);
     drop(terminal.child.stdin.take());
     assert!(terminal.child.wait().unwrap().success());
@@ -87,8 +87,8 @@ fn shares_pasted_all_at_once_are_not_shown_either() {
     let mut terminal = verify(&holders);
     let mut all = terminal.shows("share 1 (not shown): ");
     terminal.types(&[1, 4, 5].map(|index| holders.text(index)).join("\n"));
-    all += &terminal.shows("(compare it)");
-    assert!(all.contains("the shares of set"), "{all}");
+    all += &terminal.shows("agent keys`)");
+    assert!(all.contains("The shares of set"), "{all}");
     assert_unseen(&holders, &all);
     drop(terminal.child.stdin.take());
     assert!(terminal.child.wait().unwrap().success());

@@ -133,7 +133,7 @@ fn export(
         return Err(CliError::new(
             Code::UnsupportedVersion,
             format!(
-                "{}: unsupported export version {}; upgrade strongroom",
+                "{}: unsupported export version {}; use a newer strongroom",
                 path.display(),
                 opening.version
             ),
