@@ -40,18 +40,19 @@ pub struct AuthorityNames {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorityError {
     /// The first bytes are others.
-    #[error("this is no sealed authority key: give authority.sealed of the fleet, or a snapshot")]
+    #[error("not an encrypted CA key: pass the fleet's authority.sealed file or a snapshot")]
     NotOne,
     /// Written by a newer program.
     #[error(
-        "the sealed authority key has version {0}, this program reads {VERSION}: use a newer strongroom"
+        "the encrypted CA key has format version {0}, but this build supports version {VERSION}: \
+         use a newer strongroom"
     )]
     Version(u16),
     /// It does not open, or has not the length it says.
-    #[error("the sealed authority key is damaged: use another copy of it")]
+    #[error("the encrypted CA key is damaged: use another copy")]
     Damaged,
     /// Of another fleet.
-    #[error("the sealed authority key is of fleet {found}, not of {expected}")]
+    #[error("the encrypted CA key belongs to fleet {found}, not to {expected}")]
     WrongFleet {
         /// The fleet expected.
         expected: FleetId,
@@ -59,10 +60,10 @@ pub enum AuthorityError {
         found: FleetId,
     },
     /// Of another root certificate.
-    #[error("the sealed authority key belongs to another root certificate than the one at hand")]
+    #[error("the encrypted CA key does not match the root certificate")]
     WrongRoot,
     /// Sealed to another recovery key.
-    #[error("the authority key is sealed to recovery key {expected}, this one is {found}")]
+    #[error("the CA key was encrypted with recovery key {expected}, but the key provided is {found}")]
     WrongRecoveryKey {
         /// The one it is sealed to.
         expected: KeyFingerprint,

@@ -77,7 +77,7 @@ impl FromStr for BlobId {
         let mut bytes = [0; 32];
         hex::decode_to_slice(text, &mut bytes).map_err(|_| ParseIdError {
             text: text.to_owned(),
-            what: "blob id",
+            what: "blob ID",
             expected: "64 hexadecimal digits",
         })?;
         Ok(Self(bytes))

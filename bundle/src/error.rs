@@ -18,7 +18,7 @@ pub enum SealError {
     #[error("cannot write the bundle")]
     Write(#[source] io::Error),
     /// One blob may not be larger.
-    #[error("a blob of {found} bytes is larger than {limit}: cut it into smaller ones")]
+    #[error("a blob of {found} bytes exceeds the limit of {limit}: split it into smaller blobs")]
     BlobTooLarge {
         /// Its length.
         found: usize,
@@ -26,13 +26,14 @@ pub enum SealError {
         limit: usize,
     },
     /// More records than a header can count.
-    #[error("a bundle holds at most {} blobs: begin another one", u32::MAX)]
+    #[error("a bundle holds at most {} blobs: start a new bundle", u32::MAX)]
     TooManyBlobs,
     /// More DEKs than a header names.
-    #[error("a keyring holds at most {MAX_DEK_IDS} DEKs: drop those that no kept point needs")]
+    #[error("a keyring holds at most {MAX_DEK_IDS} data keys: remove those that no retained backup \
+         needs")]
     TooManyDeks,
     /// The identity says another lineage than the keyring.
-    #[error("the keyring is of lineage {keyring}, the bundle would be of {identity}")]
+    #[error("the keyring has lineage {keyring}, but the bundle has lineage {identity}")]
     Lineage {
         /// The keyring's.
         keyring: u32,
@@ -41,7 +42,7 @@ pub enum SealError {
     },
     /// A blob was sealed for bundles of a newer format.
     #[error(
-        "the blob is sealed for bundles of version {}, this one has version {}",
+        "the blob was encrypted for bundle format version {}, but this bundle has version {}",
         blob.number(),
         bundle.number()
     )]
@@ -58,7 +59,7 @@ pub enum SealError {
     #[error("the manifest is not valid")]
     Manifest(#[from] ManifestError),
     /// The cipher refused, which no input within the limits makes it do.
-    #[error("the cipher refused the input")]
+    #[error("the cipher rejected the input")]
     Cipher,
 }
 
@@ -89,13 +90,13 @@ pub enum OpenError {
     #[error(transparent)]
     Header(#[from] HeaderError),
     /// A bundle's beginning without its end.
-    #[error("the bundle is cut short or its end is damaged ({bytes} bytes): fetch it again")]
+    #[error("the bundle is truncated or its end is damaged ({bytes} bytes): download it again")]
     CutShort {
         /// Bytes that are there.
         bytes: u64,
     },
     /// A bundle, but not of the kind that is needed here.
-    #[error("this is a {} bundle where a {} bundle is needed", found.as_str(), expected.as_str())]
+    #[error("found a {} bundle, but expected a {} bundle", found.as_str(), expected.as_str())]
     WrongKind {
         /// The kind needed.
         expected: BundleKind,
@@ -119,7 +120,7 @@ pub enum OpenError {
         found: ClusterId,
     },
     /// Of another recovery point than was asked for.
-    #[error("the bundle was sealed for point {found}, not for {expected}: ask another coordinator")]
+    #[error("the bundle belongs to backup {found}, not to {expected}: try another coordinator")]
     WrongSequence {
         /// The point it should be of.
         expected: Sequence,
@@ -128,15 +129,15 @@ pub enum OpenError {
     },
     /// A point said to equal an older one, without the cluster's signature that it does.
     #[error(
-        "the cluster's key did not sign that nothing changed since point {since}: ask another \
-         coordinator"
+        "the statement that nothing has changed since backup {since} is not signed by the \
+         cluster's signing key: try another coordinator"
     )]
     BadStatement {
         /// The point it is said to equal.
         since: Sequence,
     },
     /// Other bytes than were asked for.
-    #[error("the bundle is {found}, not {expected}: fetch it again from another coordinator")]
+    #[error("received bundle {found} instead of {expected}: download it from another coordinator")]
     WrongId {
         /// The id it should have.
         expected: BundleId,
@@ -145,8 +146,8 @@ pub enum OpenError {
     },
     /// An older state than one already seen.
     #[error(
-        "point {offered} was offered as the newest, but point {known} was seen before: an older \
-         state is being served; ask another coordinator"
+        "possible rollback: backup {offered} was returned as the newest, but backup {known} was \
+         seen earlier; try another coordinator"
     )]
     Rollback {
         /// The newest point seen before.
@@ -156,8 +157,8 @@ pub enum OpenError {
     },
     /// Another manifest under the number of one already seen.
     #[error(
-        "point {sequence} was offered with manifest {offered}, but {known} was seen before: the \
-         history was forked; ask another coordinator"
+        "the backup history has forked: backup {sequence} was returned with manifest {offered}, \
+         but {known} was seen earlier; try another coordinator"
     )]
     Forked {
         /// The point.
@@ -168,13 +169,13 @@ pub enum OpenError {
         offered: BundleId,
     },
     /// A record's lengths do not fit the body.
-    #[error("the bundle is damaged: record {index} does not fit its body; fetch it again")]
+    #[error("the bundle is damaged: record {index} does not match the bundle body; download it again")]
     Record {
         /// Number of the record, from 0.
         index: u32,
     },
     /// The body holds another number of records than its header says.
-    #[error("the bundle is damaged: it holds {found} records where its header says {expected}")]
+    #[error("the bundle is damaged: it contains {found} records, but its header lists {expected}")]
     RecordCount {
         /// Number in the header.
         expected: u32,
@@ -182,14 +183,15 @@ pub enum OpenError {
         found: u32,
     },
     /// The record is not the one that the reference names.
-    #[error("blob {0} is damaged or not where its manifest says: fetch its bundle again")]
+    #[error("blob {0} is damaged or not at the location given in its manifest: download its bundle \
+         again")]
     Blob(BlobId),
     /// It opens, and is written in a way that this program does not know.
-    #[error("blob {0} was sealed by a newer program: use that one, or a newer one, here too")]
+    #[error("blob {0} was written by a newer version of strongroom: upgrade to that version or later")]
     NewerBlob(BlobId),
     /// The same of a record of a manifest, a key bundle or its wraps.
-    #[error("record {index} of the {} bundle was sealed by a newer program: use that one, or a newer one, \
-             here too", kind.as_str())]
+    #[error("record {index} of the {} bundle was written by a newer version of strongroom: upgrade to \
+         that version or later", kind.as_str())]
     NewerRecord {
         /// The file's kind.
         kind: BundleKind,
@@ -197,8 +199,8 @@ pub enum OpenError {
         index: u32,
     },
     /// A record of a manifest or key bundle does not open.
-    #[error("the {} bundle is damaged or was put together from others: record {index} does not \
-             open; fetch it again", kind.as_str())]
+    #[error("the {} bundle is damaged or was assembled from other bundles: cannot decrypt record \
+         {index}; download it again", kind.as_str())]
     Sealed {
         /// The file's kind.
         kind: BundleKind,
@@ -214,16 +216,17 @@ pub enum OpenError {
         what: &'static str,
     },
     /// The keyring lacks the key.
-    #[error("the keyring does not hold DEK {0}: use the key bundle of the same point")]
+    #[error("the keyring does not contain data key {0}: use the key bundle of the same backup")]
     UnknownDek(DekId),
     /// The key bundle lacks a secret that the point needs.
-    #[error("the key bundle does not hold secret {0}: use the key bundle of the same point")]
+    #[error("the key bundle does not contain secret {0}: use the key bundle of the same backup")]
     MissingSecret(BlobId),
     /// The KEK does not open the wraps.
-    #[error("the KEK is not the one these keys are wrapped under (generation {0})")]
+    #[error("this cluster key belongs to another cluster or has been rotated (the backup needs key \
+         generation {0})")]
     WrongKek(Generation),
     /// The recovery key is another one.
-    #[error("the backup is sealed to recovery key {expected}, this one is {found}")]
+    #[error("the backup was encrypted with recovery key {expected}, but the key provided is {found}")]
     WrongRecoveryKey {
         /// The key it is sealed to.
         expected: KeyFingerprint,
@@ -232,8 +235,9 @@ pub enum OpenError {
     },
     /// The recovery key that the wraps name is not the pinned one.
     #[error(
-        "the wraps are sealed to recovery key {found}, not to the pinned {expected}: compare the \
-         fingerprints, and enrol again if the fleet's recovery key was changed"
+        "the wrapped keys were encrypted with recovery key {found}, not with the pinned key \
+         {expected}: compare the fingerprints, and enroll again if the fleet's recovery key was \
+         rotated"
     )]
     NotThePinnedRecoveryKey {
         /// The pinned one.
@@ -242,7 +246,7 @@ pub enum OpenError {
         found: KeyFingerprint,
     },
     /// The wraps belong to another key bundle.
-    #[error("the wraps open key bundle {found}, not {expected}")]
+    #[error("the wrapped keys belong to key bundle {found}, not to {expected}")]
     WrongWraps {
         /// The key bundle at hand.
         expected: BundleId,

@@ -177,23 +177,23 @@ pub fn open_key_bundle(
             .map_err(|why| why.of(kind, index))
     });
     let contents = |what| OpenError::Contents { kind, what };
-    let keyring = opened.next().ok_or_else(|| contents("there is no keyring"))??;
+    let keyring = opened.next().ok_or_else(|| contents("the keyring is missing"))??;
     let keyring = keyring_wire::decode(&keyring).map_err(contents)?;
     if keyring.lineage() != header.lineage || keyring.dek_ids() != header.dek_ids {
-        return Err(contents("the header names other keys than the keyring holds"));
+        return Err(contents("the keys listed in the header do not match the keyring"));
     }
     let mut secrets = Secrets::new();
     for plaintext in opened {
         let plaintext = plaintext?;
         let (id, secret) = plaintext
             .split_first_chunk::<{ BlobId::LEN }>()
-            .ok_or_else(|| contents("a secret has no id"))?;
+            .ok_or_else(|| contents("a secret has no ID"))?;
         if secrets.insert(&keyring, secret) != BlobId::from_bytes(*id) {
-            return Err(contents("a secret has another's id"));
+            return Err(contents("a secret does not match its ID"));
         }
     }
     if secrets.len() + 1 != header.blob_count as usize {
-        return Err(contents("a secret is there twice"));
+        return Err(contents("duplicate secret"));
     }
     Ok(KeyBundle { file: verified, keyring, secrets })
 }

@@ -17,13 +17,13 @@ const CHECKSUM_DOMAIN: &[u8] = b"strongroom key file v1\0";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyFileError {
     /// Nothing is there.
-    #[error("the {what} is missing: the file holds no key")]
+    #[error("the {what} is missing: the file contains no key")]
     Missing {
         /// The key, as people call it.
         what: &'static str,
     },
     /// A part of the key is not there.
-    #[error("the {what} is cut short: {part} is missing or too short; use a whole copy of it")]
+    #[error("the {what} is truncated: {part} is missing or too short; use a complete copy")]
     TooShort {
         /// The key, as people call it.
         what: &'static str,
@@ -31,7 +31,7 @@ pub enum KeyFileError {
         part: &'static str,
     },
     /// All is there, but it is not what was written.
-    #[error("the {what} is damaged: {part} is not what was written; use another copy of it")]
+    #[error("the {what} is damaged: {part} is invalid; use another copy")]
     Damaged {
         /// The key, as people call it.
         what: &'static str,
@@ -40,7 +40,7 @@ pub enum KeyFileError {
     },
     /// Of this key, and of a newer program.
     #[error(
-        "the {what} has version {found}, which this program does not read: use a newer strongroom"
+        "the {what} has unsupported format version {found}: use a newer strongroom"
     )]
     Version {
         /// The key, as people call it.
@@ -49,7 +49,7 @@ pub enum KeyFileError {
         found: u32,
     },
     /// A key file, but of another key.
-    #[error("this file holds another kind of key ({found}), not the {what}")]
+    #[error("this file contains another kind of key ({found}), not the {what}")]
     WrongKind {
         /// The key, as people call it.
         what: &'static str,

@@ -96,7 +96,7 @@ pub(crate) fn encode(keyring: &Keyring) -> Zeroizing<Vec<u8>> {
 
 /// The keyring of the bytes; what is wrong with it otherwise.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Keyring, &'static str> {
-    let wire = KeyringWire::decode(bytes).map_err(|_| "the keyring does not parse")?;
+    let wire = KeyringWire::decode(bytes).map_err(|_| "cannot parse the keyring")?;
     let keks = wire
         .keks
         .iter()
@@ -110,7 +110,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Keyring, &'static str> {
         .iter()
         .map(|dek| {
             Ok(Dek::new(
-                DekId::from_slice(&dek.id).map_err(|_| "a DEK id has another length")?,
+                DekId::from_slice(&dek.id).map_err(|_| "a data key ID has the wrong length")?,
                 Generation::new(dek.generation),
                 LogTime::from_millis(dek.created_millis),
                 secret(&dek.key)?,
@@ -119,7 +119,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Keyring, &'static str> {
         .collect::<Result<Vec<_>, &'static str>>()?;
     let distinct: std::collections::BTreeSet<_> = deks.iter().map(|dek| dek.id).collect();
     if keks.is_empty() || deks.is_empty() || deks.len() > MAX_DEK_IDS {
-        return Err("the keyring has no KEK, no DEK, or too many DEKs");
+        return Err("the keyring has no cluster key, no data key, or too many data keys");
     }
     if distinct.len() != deks.len()
         || !deks.is_sorted_by(|a, b| a.generation < b.generation)

@@ -22,11 +22,11 @@ const HPKE_INFO: &[u8] = b"strongroom recovery hpke v1";
 const SIGNING_INFO: &[u8] = b"strongroom recovery signing v1";
 
 const KEK_FILE: KeyFileKind = KeyFileKind {
-    what: "KEK (kek.key)",
+    what: "cluster key (kek.key)",
     kind: KEK_KIND,
     comment: &[
-        "strongroom store secret (KEK): opens the backups of one cluster.",
-        "Keep a copy of it outside the cluster, where only few can read it.",
+        "strongroom cluster key (KEK): decrypts the backups of one cluster.",
+        "Keep a copy outside the cluster, and restrict access to it.",
     ],
     parts: &["key"],
 };
@@ -35,7 +35,7 @@ const SIGNING_FILE: KeyFileKind = KeyFileKind {
     kind: SIGNING_KIND,
     comment: &[
         "strongroom signing key: proves that a backup was made by this cluster's agent.",
-        "It opens nothing. It must not leave the cluster except inside a key bundle.",
+        "It cannot decrypt backups. It must not leave the cluster except inside a key bundle.",
     ],
     parts: &["seed"],
 };
@@ -43,7 +43,7 @@ const RECOVERY_SECRET_FILE: KeyFileKind = KeyFileKind {
     what: "recovery key (recovery.key)",
     kind: RECOVERY_SECRET_KIND,
     comment: &[
-        "strongroom recovery key: opens every backup of the fleet when its clusters are lost.",
+        "strongroom recovery key: decrypts every backup in the fleet, even if its cluster is lost.",
         "Keep it offline, in more than one place. Never copy it to a coordinator or a cluster.",
     ],
     parts: &["seed"],

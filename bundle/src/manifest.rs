@@ -26,7 +26,7 @@ pub enum ManifestError {
         what: &'static str,
     },
     /// A list is not sorted by source and path, or holds a key twice.
-    #[error("{list} {index} of the manifest is out of order or there twice")]
+    #[error("{list} {index} of the manifest is out of order or duplicated")]
     Order {
         /// "item" or "removed item".
         list: &'static str,
@@ -40,10 +40,10 @@ pub enum ManifestError {
         what: &'static str,
     },
     /// The totals are not those of the items.
-    #[error("the manifest's totals are not those of its items")]
+    #[error("the manifest's totals do not match its items")]
     Totals,
     /// A delta was to be merged with another manifest than its base.
-    #[error("the delta is against manifest {expected}, not {found}")]
+    #[error("the incremental manifest is based on manifest {expected}, not {found}")]
     WrongBase {
         /// The base that the delta names.
         expected: BundleId,
@@ -51,7 +51,7 @@ pub enum ManifestError {
         found: BundleId,
     },
     /// A full manifest where a delta is needed, or the other way round.
-    #[error("this is a {found} manifest where a {expected} one is needed")]
+    #[error("found a {found} manifest, but expected a {expected} manifest")]
     WrongForm {
         /// "full" or "delta".
         expected: &'static str,
@@ -368,10 +368,10 @@ impl Item {
             return Some("its source's label is empty or too long");
         }
         if matches!(self.kind, ItemKind::Other(number) if number < 6) {
-            return Some("its kind is not a number of another kind");
+            return Some("its kind number is reserved for another kind");
         }
         if self.modified.nanos >= 1_000_000_000 {
-            return Some("its time has too many nanoseconds");
+            return Some("the nanoseconds of its timestamp are out of range");
         }
         if self.hard_link == Some(0) {
             return Some("its hard-link group is zero");
@@ -382,10 +382,10 @@ impl Item {
         if matches!(self.kind, ItemKind::Directory | ItemKind::Symlink | ItemKind::Record)
             && !(self.content.is_empty() && self.size == 0)
         {
-            return Some("it has contents that its kind cannot have");
+            return Some("it has contents, which its kind does not allow");
         }
         if self.link_target.is_empty() == (self.kind == ItemKind::Symlink) {
-            return Some("its link target does not fit its kind");
+            return Some("its link target does not match its kind");
         }
         let mut sum = 0_u64;
         for piece in &self.content {
@@ -439,7 +439,7 @@ impl Manifest {
         let removed = self.form.removed();
         check_order("removed item", removed.iter())?;
         if items.clone().any(|item| removed.binary_search(&item.key).is_ok()) {
-            return Err(ManifestError::Field { what: "an item is both there and removed" });
+            return Err(ManifestError::Field { what: "an item is listed as both present and removed" });
         }
         for (index, item) in items.clone().enumerate() {
             if let Some(what) = item.flaw() {
@@ -447,12 +447,12 @@ impl Manifest {
             }
         }
         if !self.proofs.is_sorted_by(|a, b| a.source < b.source) {
-            return Err(ManifestError::Field { what: "its proofs are out of order" });
+            return Err(ManifestError::Field { what: "its source statuses are out of order" });
         }
         match self.form {
             Form::Full if self.totals != Totals::of(items.clone()) => Err(ManifestError::Totals),
             Form::Delta { base, .. } if base.is_zero() => {
-                Err(ManifestError::Field { what: "it is a delta without a base" })
+                Err(ManifestError::Field { what: "it is incremental but has no base manifest" })
             }
             Form::Full | Form::Delta { .. } => Ok(()),
         }

@@ -67,7 +67,7 @@ pub fn seal_list<'a, W: Write>(
     check_lineage(keyring, identity)?;
     manifest.check_with(items.clone())?;
     if manifest.sequence != identity.sequence {
-        return Err(ManifestError::Field { what: "it is of another sequence" }.into());
+        return Err(ManifestError::Field { what: "its sequence number does not match" }.into());
     }
     let stream = ManifestWriter::new(manifest, items);
     let mut stream_bytes = 0_u64;
@@ -145,7 +145,7 @@ pub fn open_manifest(
     }
     let manifest = reader.finish()?;
     if manifest.sequence != header.sequence || manifest.form.base() != header.base {
-        return Err(OpenError::Contents { kind, what: "the header says another point or base" });
+        return Err(OpenError::Contents { kind, what: "the header names a different backup or base manifest" });
     }
     Ok(OpenedManifest { file: verified, manifest })
 }

@@ -309,19 +309,19 @@ impl ManifestReader {
 
     /// The manifest, if the stream ended where it should; checked.
     pub(crate) fn finish(self) -> Result<Manifest, ManifestError> {
-        let head = self.head.ok_or_else(|| bad("it has no head"))?;
+        let head = self.head.ok_or_else(|| bad("its header is missing"))?;
         if !self.pending.is_empty()
             || self.items.len() as u64 != head.items
             || self.removed.len() as u64 != head.removed
         {
-            return Err(bad("it ends before its end"));
+            return Err(bad("it is truncated"));
         }
         let mut manifest = head.manifest;
         manifest.items = self.items;
         match &mut manifest.form {
             Form::Delta { removed, .. } => *removed = self.removed,
             Form::Full if self.removed.is_empty() => {}
-            Form::Full => return Err(bad("it is full and yet removes items")),
+            Form::Full => return Err(bad("it is a full manifest but lists removed items")),
         }
         manifest.check()?;
         Ok(manifest)
@@ -339,7 +339,7 @@ impl ManifestReader {
             let KeyWire { source, path } = parse(message)?;
             self.removed.push(ItemKey { source: head.source(source)?, path });
         } else {
-            return Err(bad("it goes on after its end"));
+            return Err(bad("it has trailing data"));
         }
         Ok(())
     }
@@ -348,7 +348,7 @@ impl ManifestReader {
 impl Head {
     fn from_wire(wire: HeadWire) -> Result<Self, ManifestError> {
         let bundle = |bytes: &[u8]| {
-            BundleId::from_slice(bytes).map_err(|_| bad("a bundle id has another length"))
+            BundleId::from_slice(bytes).map_err(|_| bad("a bundle ID has the wrong length"))
         };
         let form = if wire.base.is_empty() {
             Form::Full
@@ -373,7 +373,7 @@ impl Head {
             deks: wire
                 .deks
                 .iter()
-                .map(|id| DekId::from_slice(id).map_err(|_| bad("a DEK id has another length")))
+                .map(|id| DekId::from_slice(id).map_err(|_| bad("a data key ID has the wrong length")))
                 .collect::<Result<_, _>>()?,
             sources: wire.sources,
             items: wire.item_count,
@@ -423,11 +423,11 @@ impl Head {
             return if wire == (PieceWire { hole: wire.hole, ..PieceWire::default() }) {
                 Ok(Piece::Hole { len: wire.hole })
             } else {
-                Err(bad("a hole is a blob too"))
+                Err(bad("a sparse hole also references a blob"))
             };
         }
         let id = <[u8; BlobId::LEN]>::try_from(&wire.id[..])
-            .map_err(|_| bad("a blob id has another length"))?;
+            .map_err(|_| bad("a blob ID has the wrong length"))?;
         let location = match wire.bundle.checked_sub(1) {
             None => Location::Key,
             Some(place) => Location::Config {
@@ -455,7 +455,7 @@ fn proof_from_wire(wire: ProofWire) -> Result<Proof, ManifestError> {
         1 => ProofState::Proved,
         2 => ProofState::Unproved(wire.why),
         3 => ProofState::Failed(wire.why),
-        _ => return Err(bad("a proof has no state")),
+        _ => return Err(bad("a source has no status")),
     };
     Ok(Proof { source: wire.source, state })
 }
@@ -468,7 +468,7 @@ fn split_message(bytes: &[u8]) -> Result<Option<Split<'_>>, ManifestError> {
     let mut rest = bytes;
     let Ok(len) = prost::encoding::decode_varint(&mut rest) else {
         // A varint is at most ten bytes: fewer may still become one.
-        return if bytes.len() < 10 { Ok(None) } else { Err(bad("a length does not parse")) };
+        return if bytes.len() < 10 { Ok(None) } else { Err(bad("cannot parse a length")) };
     };
     if len > MAX_MESSAGE_BYTES {
         return Err(bad("a message is too long"));
@@ -478,14 +478,14 @@ fn split_message(bytes: &[u8]) -> Result<Option<Split<'_>>, ManifestError> {
 }
 
 fn parse<M: Message + Default>(message: &[u8]) -> Result<M, ManifestError> {
-    M::decode(message).map_err(|_| bad("a message does not parse"))
+    M::decode(message).map_err(|_| bad("cannot parse a message"))
 }
 
 fn entry<T>(table: &[T], place: u32) -> Result<&T, ManifestError> {
     usize::try_from(place)
         .ok()
         .and_then(|place| table.get(place))
-        .ok_or_else(|| bad("a place in a table does not exist"))
+        .ok_or_else(|| bad("a table index is out of range"))
 }
 
 fn bad(what: &'static str) -> ManifestError {

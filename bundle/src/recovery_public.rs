@@ -15,8 +15,8 @@ const RECOVERY_PUBLIC_FILE: KeyFileKind = KeyFileKind {
     what: "public recovery key (recovery.pub)",
     kind: RECOVERY_PUBLIC_KIND,
     comment: &[
-        "strongroom recovery key, public half: backups are sealed to it. It opens nothing.",
-        "Agents must be given the right one: compare its fingerprint.",
+        "strongroom public recovery key: encrypts backups. It cannot decrypt them.",
+        "Verify its fingerprint before you give it to an agent.",
     ],
     parts: &["hpke", "signing"],
 };
@@ -111,7 +111,7 @@ impl RecoveryPublicFile {
             file.part("share", digest);
         }
         format!(
-            "# fingerprint {}\n# {} shares, set {}, any {} of them rebuild the key\n{}",
+            "# fingerprint {}\n# {} shares, set {}, any {} of them reconstruct the key\n{}",
             self.public.fingerprint(),
             set.total(),
             set.id(),

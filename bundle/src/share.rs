@@ -106,38 +106,38 @@ fn first_bytes(key: KeyFingerprint) -> [u8; KEY_BYTES] {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ShareError {
     /// Nothing is there.
-    #[error("the share is missing: there is no text")]
+    #[error("the share is missing: the input is empty")]
     Missing,
     /// Some other text.
     #[error(
-        "this is no share of a recovery key: a share begins with {START}; if it does on the \
-         paper, a character of its beginning is wrong"
+        "not a recovery key share: a share begins with {START}; if your paper copy does, check \
+         the first characters for a typo"
     )]
     NotAShare,
     /// A character that no share has.
     #[error(
-        "the share is damaged: group {group} after {START} has a character that no share has \
-         (b, i, o, 1 and signs are never used)"
+        "the share is damaged: group {group} after {START} contains an invalid character (shares \
+         never contain b, i, o, 1 or punctuation)"
     )]
     Character {
         /// Which group of characters, from 1.
         group: usize,
     },
     /// Characters are missing.
-    #[error("the share is cut short: {found} of {CHARACTERS} characters after {START} are there")]
+    #[error("the share is truncated: found {found} of {CHARACTERS} characters after {START}")]
     TooShort {
         /// Characters that are there.
         found: usize,
     },
     /// There are too many.
     #[error(
-        "the share is too long: there are more than {CHARACTERS} characters after {START}; give \
-         one share at a time"
+        "the share is too long: found more than {CHARACTERS} characters after {START}; enter one \
+         share at a time"
     )]
     TooLong,
     /// The checksum does not fit, and would with one other character.
     #[error(
-        "the share is damaged: its checksum does not fit; if only one character is wrong, it is \
+        "the share is damaged: its checksum does not match; if only one character is wrong, it is \
          in group {group} after {START}"
     )]
     OneCharacter {
@@ -146,15 +146,16 @@ pub enum ShareError {
     },
     /// The checksum does not fit.
     #[error(
-        "the share is damaged: its checksum does not fit, so more than one character is wrong, or \
-         two are swapped; compare it with the paper, group by group"
+        "the share is damaged: its checksum does not match, and more than one character is wrong \
+         or two are swapped; compare it with your paper copy, group by group"
     )]
     Checksum,
     /// Written by a newer program.
-    #[error("the share has version {0}, this program reads {VERSION}: use a newer strongroom")]
+    #[error("the share has format version {0}, but this build supports version {VERSION}: use a newer \
+         strongroom")]
     Version(u8),
     /// The checksum fits, and yet it says what no share says.
-    #[error("the share is not valid: its {what} cannot be; it was not made by strongroom")]
+    #[error("the share is not valid: its {what} is out of range, so strongroom did not create it")]
     Contents {
         /// What it says.
         what: &'static str,
@@ -279,8 +280,8 @@ impl RecoveryShare {
         let mut text = Zeroizing::new(String::with_capacity(1024));
         let comment = format!(
             "# strongroom share {index} of {}, set {set}.\n\
-             # Any {} shares of the set together open every backup of the fleet. Keep this one\n\
-             # secret, offline, and apart from the others.\n",
+             # Any {} shares of this set together decrypt every backup in the fleet. Keep this one\n\
+             # secret, offline, and separate from the others.\n",
             set.total, set.threshold
         );
         text.push_str(&comment);

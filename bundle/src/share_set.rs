@@ -15,8 +15,8 @@ use crate::wraps::HandedIn;
 /// Why a key cannot be split so.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{threshold} of {total} shares is not possible: the threshold is at least {MIN_THRESHOLD} and \
-     at most the number of shares, which is at most {MAX_SHARES}"
+    "cannot split the key into {threshold} of {total} shares: the threshold must be between \
+     {MIN_THRESHOLD} and the number of shares, which is at most {MAX_SHARES}"
 )]
 pub struct SplitError {
     /// How many should rebuild the key.
@@ -29,12 +29,12 @@ pub struct SplitError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CombineError {
     /// None was given.
-    #[error("no share was given")]
+    #[error("no share was provided")]
     None,
     /// Of different splittings.
     #[error(
-        "share {index} is of set {set}, but share {first_index} is of set {first}: shares of \
-         different sets do not go together"
+        "share {index} belongs to set {set}, but share {first_index} belongs to set {first}: \
+         shares from different sets cannot be combined"
     )]
     Mixed {
         /// Place of the one that differs, from 0.
@@ -49,7 +49,7 @@ pub enum CombineError {
         first: ShareSet,
     },
     /// The same share twice.
-    #[error("share {index} of set {set} was given twice: it counts once")]
+    #[error("share {index} of set {set} was provided twice: each share counts only once")]
     Twice {
         /// Place of the second, from 0.
         at: usize,
@@ -62,8 +62,8 @@ pub enum CombineError {
     },
     /// Two with one number.
     #[error(
-        "two different shares say that they are share {index} of set {set}: at least one of them \
-         is not what was made"
+        "two different shares claim to be share {index} of set {set}: at least one of them has \
+         been altered"
     )]
     Contradiction {
         /// Place of the second, from 0.
@@ -77,9 +77,9 @@ pub enum CombineError {
     },
     /// Fewer than the threshold.
     #[error(
-        "{found} of the {} shares that rebuild the key {}: any {} of the {} of set {set}",
+        "only {found} of the {} required shares {}: provide any {} of the {} shares of set {set}",
         set.threshold(),
-        if *found == 1 { "is there" } else { "are there" },
+        if *found == 1 { "was provided" } else { "were provided" },
         set.threshold(),
         set.total()
     )]
@@ -91,8 +91,8 @@ pub enum CombineError {
     },
     /// All is well formed, but what comes out is another key.
     #[error(
-        "the shares of set {set} rebuild another key ({found}): at least one of them is not what \
-         was made, although its checksum is right"
+        "the shares of set {set} reconstruct a different key ({found}): at least one of them has \
+         been altered, although its checksum is valid"
     )]
     OtherKey {
         /// The set.
@@ -102,8 +102,8 @@ pub enum CombineError {
     },
     /// All is well formed, but only without one of them the key comes out.
     #[error(
-        "share {index} of set {set} is not what was made, although its checksum is right: the \
-         others rebuild the key without it"
+        "share {index} of set {set} has been altered, although its checksum is valid: the other \
+         shares reconstruct the key without it"
     )]
     OddOne {
         /// Its place, from 0.
@@ -238,7 +238,7 @@ pub fn check_next(given: &[&RecoveryShare], share: &RecoveryShare) -> Result<(),
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AttestError {
     /// It says so itself.
-    #[error("share {index} is of set {found}, not of set {expected}")]
+    #[error("share {index} belongs to set {found}, not to set {expected}")]
     OtherSet {
         /// The share's number.
         index: u8,
@@ -249,7 +249,7 @@ pub enum AttestError {
     },
     /// It says it is, but another one was made.
     #[error(
-        "share {index} of set {set} is not the share that was made, although its checksum is right"
+        "share {index} of set {set} has been altered, although its checksum is valid"
     )]
     OtherShare {
         /// The share's number.

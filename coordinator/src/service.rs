@@ -26,6 +26,7 @@ mod policies;
 mod readmission;
 mod restore;
 mod snapshot;
+mod stored_text;
 mod updates;
 
 use std::future::Future;

@@ -30,62 +30,62 @@ const SYNC_SECONDS: Metric = Metric {
 proto::metric_names! {
     /// All metrics of a coordinator, beside those that it has in common with agents.
     METRICS + SYNC_SECONDS;
-    PROPOSALS Counter "strongroom_raft_proposals_total" "Commands answered by this node as leader, by command and result.";
-    LEADER Gauge "strongroom_raft_is_leader" "1 while this node leads and a majority answers it.";
-    HAS_LEADER Gauge "strongroom_raft_has_leader" "1 while this node hears from a leader, or leads and a majority answers it.";
-    VOTERS Gauge "strongroom_raft_voters" "Coordinators that vote, as this node knows them.";
-    VOTERS_READY Gauge "strongroom_raft_voters_ready" "On the leader: voters that answer and are caught up, itself among them; 0 elsewhere.";
+    PROPOSALS Counter "strongroom_raft_proposals_total" "Commands handled by this node as leader, by command and result.";
+    LEADER Gauge "strongroom_raft_is_leader" "1 if this node is the leader and has a quorum.";
+    HAS_LEADER Gauge "strongroom_raft_has_leader" "1 if this node is in contact with a leader, or is the leader and has a quorum.";
+    VOTERS Gauge "strongroom_raft_voters" "Number of voting coordinators known to this node.";
+    VOTERS_READY Gauge "strongroom_raft_voters_ready" "Voters that are reachable and caught up, including the leader; 0 on followers.";
     TERM Gauge "strongroom_raft_term" "Current Raft term.";
     LAST_LOG Gauge "strongroom_raft_last_log_index" "Index of the last entry in this node's log.";
     APPLIED Gauge "strongroom_raft_applied_index" "Index of the last entry this node applied.";
-    APPLY_SECONDS Histogram "strongroom_raft_apply_seconds" "One batch of log entries applied to the state and published.";
+    APPLY_SECONDS Histogram "strongroom_raft_apply_seconds" "Time to apply and publish one batch of log entries.";
     LEADER_CHANGES Counter "strongroom_raft_leader_changes_total" "Leader changes this node has seen.";
-    UPLOADS Counter "strongroom_uploads_total" "Bundles taken from agents by this node, by result.";
-    UPLOAD_BYTES Counter "strongroom_upload_bytes_total" "Sealed bytes taken from agents by this node.";
-    UPLOAD_SECONDS Histogram "strongroom_upload_seconds" "From the first byte of a bundle to its majority.";
-    STORED Counter "strongroom_bundles_stored_total" "Bundles fsynced by this node, by way (upload, log, repair, bucket).";
-    POINTS Counter "strongroom_points_committed_total" "Recovery points committed through this node.";
-    POINTS_REMOVED Counter "strongroom_points_removed_total" "Recovery points that this node as leader removed by the policies.";
-    NEWEST_POINT Gauge "strongroom_newest_point_timestamp_seconds" "When a cluster's newest proved recovery point was committed, by cluster (its name in `cluster` and `member_cluster`), as this node has applied it; where there is none, when it was registered; NaN once it is deleted.";
-    PROVED_POINT Gauge "strongroom_cluster_newest_proved_point_timestamp_seconds" "When a cluster's newest proved recovery point was committed, of which no bundle is lost, by `member_cluster`; 0 where there is none.";
-    CLUSTER_POINTS Gauge "strongroom_cluster_points" "Recovery points that are kept, by `member_cluster`.";
-    CLUSTER_BYTES Gauge "strongroom_cluster_stored_bytes" "Sealed bytes that a cluster's points need, one copy counted, by `member_cluster`.";
-    CLUSTER_FINDINGS Gauge "strongroom_cluster_findings" "Findings that stand of a cluster, by `member_cluster` and severity.";
-    AGENT_SEEN Gauge "strongroom_cluster_agent_seen_timestamp_seconds" "When a cluster's agent last spoke to this node or committed a point, by `member_cluster`; 0: never. An agent speaks to one node: take the largest.";
-    FINDINGS_STANDING Gauge "strongroom_findings_standing" "Findings that stand, by kind, severity and whose they are (`member_cluster`, `peer`, or neither: the fleet's); absent before the first, 0 after the last.";
-    FINDINGS Gauge "strongroom_findings" "Findings that stand, by severity (info, warning, critical), as this node has applied them.";
-    BUNDLES Gauge "strongroom_bundles" "Bundles this node holds.";
-    BUNDLE_BYTES Gauge "strongroom_bundle_bytes" "Bytes of the bundles this node holds.";
-    DISK_FREE Gauge "strongroom_disk_free_bytes" "Free bytes on the data directory's disk; 0 where hardly a file more can be made.";
+    UPLOADS Counter "strongroom_uploads_total" "Bundles that this node received from agents, by result.";
+    UPLOAD_BYTES Counter "strongroom_upload_bytes_total" "Encrypted bytes that this node received from agents.";
+    UPLOAD_SECONDS Histogram "strongroom_upload_seconds" "Time from the first byte of a bundle until a quorum has stored it.";
+    STORED Counter "strongroom_bundles_stored_total" "Bundles fsynced by this node, by `way` (upload, log, repair, bucket).";
+    POINTS Counter "strongroom_points_committed_total" "Backups committed through this node.";
+    POINTS_REMOVED Counter "strongroom_points_removed_total" "Backups that this node pruned as leader.";
+    NEWEST_POINT Gauge "strongroom_newest_point_timestamp_seconds" "Commit time of a cluster's newest complete backup, as applied on this node, by cluster name (in `cluster` and `member_cluster`); the registration time if there is none; NaN after the cluster is deleted.";
+    PROVED_POINT Gauge "strongroom_cluster_newest_proved_point_timestamp_seconds" "Commit time of a cluster's newest complete backup that has no lost bundles, by `member_cluster`; 0 if there is none.";
+    CLUSTER_POINTS Gauge "strongroom_cluster_points" "Retained backups, by `member_cluster`.";
+    CLUSTER_BYTES Gauge "strongroom_cluster_stored_bytes" "Encrypted size of a cluster's backups, excluding replicas, by `member_cluster`.";
+    CLUSTER_FINDINGS Gauge "strongroom_cluster_findings" "Open findings of a cluster, by `member_cluster` and severity.";
+    AGENT_SEEN Gauge "strongroom_cluster_agent_seen_timestamp_seconds" "Time at which a cluster's agent last contacted this node or committed a backup, by `member_cluster`; 0 if never. An agent contacts only one node, so use the maximum.";
+    FINDINGS_STANDING Gauge "strongroom_findings_standing" "Open findings, by kind, severity and scope (`member_cluster`, `peer`, or neither for the fleet); absent until the first is raised, 0 after the last is cleared.";
+    FINDINGS Gauge "strongroom_findings" "Open findings, by severity (info, warning, critical), as applied on this node.";
+    BUNDLES Gauge "strongroom_bundles" "Bundles stored on this node.";
+    BUNDLE_BYTES Gauge "strongroom_bundle_bytes" "Size of the bundles stored on this node.";
+    DISK_FREE Gauge "strongroom_disk_free_bytes" "Free bytes on the data directory's disk; 0 if it is almost out of inodes.";
     DISK_SIZE Gauge "strongroom_disk_size_bytes" "Size of the data directory's disk.";
-    DISK_RESERVE Gauge "strongroom_disk_reserve_bytes" "Free bytes below which this node takes no bundles.";
-    DISK_FILES Gauge "strongroom_disk_free_files" "Files that can still be made on the data directory's disk (inodes); NaN where it does not count them.";
-    SCRUBBED Counter "strongroom_scrub_bundles_total" "Bundles read again, by result (good, damaged, missing).";
+    DISK_RESERVE Gauge "strongroom_disk_reserve_bytes" "Free bytes below which this node rejects bundles.";
+    DISK_FILES Gauge "strongroom_disk_free_files" "Free inodes on the data directory's disk; NaN if the file system does not report them.";
+    SCRUBBED Counter "strongroom_scrub_bundles_total" "Bundles checked by scrubbing, by result (good, damaged, missing).";
     REPAIRED Counter "strongroom_repairs_total" "Bundles fetched from a peer, by result.";
-    UNDER_REPLICATED Gauge "strongroom_bundles_missing" "Bundles that points need and this node does not hold.";
-    READ_BYTES Counter "strongroom_read_bytes_total" "Sealed bytes read by clients from this node.";
-    SNAPSHOT_AGE Gauge "strongroom_snapshot_age_seconds" "Time since the last good scheduled snapshot was recorded; absent before the first.";
-    SNAPSHOT_TIME Gauge "strongroom_snapshot_timestamp_seconds" "When the last good scheduled snapshot was recorded; 0 before the first.";
-    SNAPSHOT_SCHEDULED Gauge "strongroom_snapshot_scheduled" "1 where this node's config has a schedule for snapshots.";
+    UNDER_REPLICATED Gauge "strongroom_bundles_missing" "Bundles that backups need and that are missing on this node.";
+    READ_BYTES Counter "strongroom_read_bytes_total" "Encrypted bytes that clients read from this node.";
+    SNAPSHOT_AGE Gauge "strongroom_snapshot_age_seconds" "Time since the last successful scheduled snapshot; absent before the first.";
+    SNAPSHOT_TIME Gauge "strongroom_snapshot_timestamp_seconds" "Time of the last successful scheduled snapshot; 0 before the first.";
+    SNAPSHOT_SCHEDULED Gauge "strongroom_snapshot_scheduled" "1 if this node's config has a snapshot schedule.";
     SNAPSHOT_BYTES Gauge "strongroom_snapshot_bytes" "Size of the last scheduled snapshot that this node saved.";
-    SNAPSHOT_SECONDS Histogram "strongroom_snapshot_save_seconds" "From the beginning of a scheduled snapshot until it was read back.";
+    SNAPSHOT_SECONDS Histogram "strongroom_snapshot_save_seconds" "Time to save a scheduled snapshot and read it back.";
     SNAPSHOTS Counter "strongroom_snapshots_total" "Scheduled snapshots that this node tried to save, by result.";
     REQUESTS Counter "strongroom_requests_total" "gRPC requests, by method and code.";
     REQUEST_SECONDS Histogram "strongroom_request_seconds" "Duration of gRPC requests, by method.";
-    REJECTED Counter "strongroom_raft_proposals_rejected_total" "Commands this node as leader did not commit, or refused, by reason (the error code).";
-    QUORUM_ACK_AGE Gauge "strongroom_raft_quorum_ack_age_seconds" "On the leader: since a majority last acknowledged that it leads; 0 elsewhere.";
-    LAG Gauge "strongroom_raft_lag_entries" "On the leader: entries that a peer is behind, by peer; 0 elsewhere.";
-    RAFT_SNAPSHOT_AGE Gauge "strongroom_raft_snapshot_age_seconds" "Age of the newest snapshot of the state on this node; 0 while it has none.";
-    RAFT_SNAPSHOT_TIME Gauge "strongroom_raft_snapshot_timestamp_seconds" "Of when the newest snapshot of the state on this node is; 0 while it has none.";
-    QUORUM_ACK_TIME Gauge "strongroom_raft_quorum_ack_timestamp_seconds" "When a majority last acknowledged that this node leads; 0: never since it was started.";
+    REJECTED Counter "strongroom_raft_proposals_rejected_total" "Commands that this node rejected or failed to commit as leader, by reason (the error code).";
+    QUORUM_ACK_AGE Gauge "strongroom_raft_quorum_ack_age_seconds" "Time since a quorum last acknowledged this leader; 0 on followers.";
+    LAG Gauge "strongroom_raft_lag_entries" "Replication lag in log entries, by peer; 0 on followers.";
+    RAFT_SNAPSHOT_AGE Gauge "strongroom_raft_snapshot_age_seconds" "Age of this node's newest Raft snapshot; 0 if there is none.";
+    RAFT_SNAPSHOT_TIME Gauge "strongroom_raft_snapshot_timestamp_seconds" "Time of this node's newest Raft snapshot; 0 if there is none.";
+    QUORUM_ACK_TIME Gauge "strongroom_raft_quorum_ack_timestamp_seconds" "Time at which a quorum last acknowledged this node as leader; 0 if never since it started.";
     ELECTIONS Counter "strongroom_raft_elections_total" "Elections of this node, by event (started, won).";
-    CLOCK_OFFSET Gauge "strongroom_clock_offset_seconds" "On the leader: a coordinator's clock minus log time, by peer; 0 elsewhere.";
-    LEVEL Gauge "strongroom_level" "The fleet's active level, as this node has applied it.";
-    AUDIT_ENTRIES Counter "strongroom_audit_entries_total" "Entries of the audit log that this node as leader brought about, by outcome (accepted, refused).";
-    AUDIT_HEAD Gauge "strongroom_audit_head_number" "Number of the audit log's last entry, as this node has applied it.";
-    AUDIT_SEGMENTS Counter "strongroom_audit_segments_total" "Closed segments of the audit log that were not as they should be on this node, by result (damaged, missing, repaired).";
-    UNAUTHENTICATED Counter "strongroom_unauthenticated_refusals_total" "Requests that this node refused before it knew who asked.";
-    CONNECTIONS_REFUSED Counter "strongroom_connections_refused_total" "Connections that this node closed at once, because too many were open.";
+    CLOCK_OFFSET Gauge "strongroom_clock_offset_seconds" "A coordinator's clock minus log time, by peer; 0 on followers.";
+    LEVEL Gauge "strongroom_level" "The fleet's active feature level, as applied on this node.";
+    AUDIT_ENTRIES Counter "strongroom_audit_entries_total" "Audit events that this node recorded as leader, by outcome (accepted, refused).";
+    AUDIT_HEAD Gauge "strongroom_audit_head_number" "Number of the last audit event applied on this node.";
+    AUDIT_SEGMENTS Counter "strongroom_audit_segments_total" "Closed audit log segments that failed verification on this node, by result (damaged, missing, repaired).";
+    UNAUTHENTICATED Counter "strongroom_unauthenticated_refusals_total" "Requests that this node rejected before authentication.";
+    CONNECTIONS_REFUSED Counter "strongroom_connections_refused_total" "Connections that this node rejected because too many were open.";
 }
 
 /// Tells the recorder what the metrics mean. Call once, after it is installed.
@@ -167,10 +167,10 @@ pub(crate) fn majority_lost(is_lost: bool) {
     if is_lost {
         tracing::warn!(
             event = "majority_lost",
-            "no majority answers this leader: nothing is committed"
+            "the leader lost its quorum; writes cannot be committed"
         );
     } else {
-        tracing::info!(event = "majority_back", "a majority answers this leader again");
+        tracing::info!(event = "majority_back", "the leader regained its quorum");
     }
 }
 
@@ -217,7 +217,7 @@ pub(crate) fn coordinator_gone(node: NodeId, member: &Member, reason: &str) {
         name = member.name,
         address = member.address,
         reason,
-        "a coordinator does not answer"
+        "coordinator is unreachable"
     );
 }
 
@@ -229,7 +229,7 @@ pub(crate) fn coordinator_still_gone(node: NodeId, member: &Member, reason: &str
         address = member.address,
         reason,
         seconds,
-        "a coordinator still does not answer"
+        "coordinator is still unreachable"
     );
 }
 
@@ -239,7 +239,7 @@ pub(crate) fn coordinator_back(node: NodeId, member: &Member, seconds: u64) {
         peer = node.get(),
         name = member.name,
         seconds,
-        "a coordinator answers again"
+        "coordinator is reachable again"
     );
 }
 
@@ -287,7 +287,7 @@ pub(crate) fn peer_copy_failed(bundle: BundleId, peer: NodeId, error: &proto::Ap
     let Some(times) = FAILED.due(peer) else { return };
     tracing::warn!(
         event = "peer_copy_failed", %bundle, peer = peer.get(), code = error.code().as_str(), times,
-        %error, "a peer did not take a copy; it will be repaired"
+        %error, "failed to replicate a bundle to a peer; it will be repaired later"
     );
 }
 
@@ -295,7 +295,7 @@ pub(crate) fn point_committed(cluster: ClusterId, sequence: Sequence, added_byte
     counter!(POINTS).increment(1);
     tracing::info!(
         event = "point_committed", %cluster, sequence = sequence.get(), added_bytes,
-        "recovery point committed"
+        "backup committed"
     );
 }
 
@@ -373,7 +373,7 @@ pub(crate) fn held(bundles: u64, bundle_bytes: u64, missing: u64) {
 pub(crate) fn scrubbed(bundle: BundleId, result: &'static str) {
     counter!(SCRUBBED, "result" => result).increment(1);
     if result != "good" {
-        tracing::error!(event = "scrub_found", %bundle, result, "a stored bundle is not good");
+        tracing::error!(event = "scrub_found", %bundle, result, "scrub found a damaged or missing bundle");
     }
 }
 
@@ -388,34 +388,34 @@ pub(crate) fn repaired(bundle: BundleId, from: NodeId) {
 
 pub(crate) fn repaired_from_bucket(bundle: BundleId) {
     counter!(REPAIRED, "result" => "ok").increment(1);
-    tracing::info!(event = "repaired_from_bucket", %bundle, "bundle brought from the bucket");
+    tracing::info!(event = "repaired_from_bucket", %bundle, "bundle repaired from the bucket");
 }
 
 pub(crate) fn object_lost(bundle: BundleId) {
-    tracing::error!(event = "object_lost", %bundle, "the bucket has no good object of a bundle");
+    tracing::error!(event = "object_lost", %bundle, "bundle is missing or damaged in the bucket");
 }
 
 pub(crate) fn object_deleted(bundle: BundleId, generation: LogIndex) {
     let generation = generation.get();
-    tracing::info!(event = "object_deleted", %bundle, generation, "deleted what nobody needs there");
+    tracing::info!(event = "object_deleted", %bundle, generation, "deleted an unneeded object from the bucket");
 }
 
 pub(crate) fn repair_failed(bundle: BundleId, error: &proto::ApiError) {
     counter!(REPAIRED, "result" => error.code().as_str()).increment(1);
-    tracing::warn!(event = "repair_failed", %bundle, %error, "no good copy was reached yet");
+    tracing::warn!(event = "repair_failed", %bundle, %error, "bundle repair failed: no intact copy is reachable yet");
 }
 
 pub(crate) fn abandoned_removed(bundle: BundleId) {
-    tracing::info!(event = "abandoned_removed", %bundle, "removed what an ended upload left");
+    tracing::info!(event = "abandoned_removed", %bundle, "removed a bundle left by an abandoned upload");
 }
 
 pub(crate) fn unneeded_removed(bundles: u64) {
-    tracing::info!(event = "unneeded_removed", bundles, "removed bundles that no point needs");
+    tracing::info!(event = "unneeded_removed", bundles, "removed bundles that no backup needs");
 }
 
 pub(crate) fn points_removed(cluster: ClusterId, points: u64) {
     counter!(POINTS_REMOVED).increment(points);
-    tracing::info!(event = "points_removed", %cluster, points, "removed points by the policies");
+    tracing::info!(event = "points_removed", %cluster, points, "pruned backups");
 }
 
 pub(crate) fn snapshot_age(age_ms: Option<u64>) {
@@ -449,7 +449,7 @@ pub(crate) fn scheduled_snapshot(row: &SnapshotRow) {
             event = "scheduled_snapshot_failed",
             target = row.target,
             problem = row.problem,
-            "a scheduled snapshot was not saved; it is tried again"
+            "scheduled snapshot failed; it will be retried"
         );
     }
 }
@@ -491,8 +491,8 @@ pub(crate) fn connection_refused(address: Option<IpAddr>) {
             event = "connections_refused",
             ?address,
             times,
-            "connections are closed at once: as many are open as limits.connections_max, \
-             limits.connections_per_address_max or the limit of open files allow"
+            "rejecting connections: reached limits.connections_max, \
+             limits.connections_per_address_max or the open file limit"
         );
     }
 }
@@ -505,7 +505,7 @@ pub(crate) fn audit_refusal_not_counted(sender: &Sender, act: &str, code: Code) 
         name = sender.actor.name(),
         act,
         code = code.as_str(),
-        "a refusal is not in the audit log: too many kinds of them at one time"
+        "a refused request was not recorded in the audit log: too many distinct refusals at once"
     );
 }
 

@@ -95,7 +95,7 @@ impl Facts {
             Some(text) => text
                 .strip_prefix(GENERATION)
                 .and_then(|number| number.parse().ok())
-                .ok_or_else(|| unusable("a certificate has a generation that is none"))?,
+                .ok_or_else(|| unusable("a certificate has an invalid generation"))?,
         };
         let at =
             |time: i64| LogTime::from_millis(u64::try_from(time).unwrap_or(0).saturating_mul(1000));
@@ -138,7 +138,7 @@ pub fn certificates_of(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ApiEr
     let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     match all {
         Ok(all) if !all.is_empty() => Ok(all),
-        Ok(_) => Err(unusable("it holds no certificate")),
+        Ok(_) => Err(unusable("it contains no certificate")),
         Err(error) => Err(unusable(&error.to_string())),
     }
 }
@@ -228,7 +228,7 @@ impl Root {
     pub fn reopen(certificate: &[u8], key: &[u8]) -> Result<Self, ApiError> {
         let key = PrivateKey::from_der(key)?;
         if !is_key_of(&key, certificate)? {
-            return Err(unusable("the root's key is not that of its certificate"));
+            return Err(unusable("the root key does not match the root certificate"));
         }
         Ok(Self { key, certificate: certificate.to_vec() })
     }
@@ -296,19 +296,19 @@ impl Intermediate {
     /// # Errors
     /// `UNAUTHENTICATED` when they do not belong together.
     pub fn from_pem(chain: &[u8], key: &str) -> Result<Self, ApiError> {
-        let chain = std::str::from_utf8(chain).map_err(|_| unusable("it is no PEM text"))?;
+        let chain = std::str::from_utf8(chain).map_err(|_| unusable("it is not in PEM format"))?;
         Self::new(chain.to_owned(), PrivateKey::from_pem(key)?)
     }
 
     fn new(chain: String, key: PrivateKey) -> Result<Self, ApiError> {
         let all = certificates_of(chain.as_bytes())?;
         let [own, root, ..] = &all[..] else {
-            return Err(unusable("it must hold the coordinators' certificate and the root's"));
+            return Err(unusable("it must contain the coordinators' CA certificate and the root certificate"));
         };
         let parsed = parse(own)?;
         let issued = parsed.verify_signature(Some(parse(root)?.public_key())).is_ok();
         if !parsed.is_ca() || !issued || !is_key_of(&key, own)? {
-            return Err(unusable("certificate, root and key do not belong together"));
+            return Err(unusable("the certificate, root certificate and key do not match"));
         }
         let number = number_in(parsed.subject());
         let (root, certificate, ends) = (root.to_vec(), own.to_vec(), not_after(own)?);
@@ -421,7 +421,7 @@ fn read_request(request: &[u8]) -> Result<CertificateSigningRequestParams, ApiEr
     CertificateSigningRequestParams::from_der(&der).map_err(|error| {
         ApiError::new(
             Code::InvalidArgument,
-            format!("the certificate request cannot be used: {error}"),
+            format!("invalid certificate signing request: {error}"),
         )
     })
 }
@@ -471,11 +471,11 @@ pub fn is_key_of(key: &PrivateKey, certificate: &[u8]) -> Result<bool, ApiError>
 }
 
 fn unusable(why: &str) -> ApiError {
-    ApiError::new(Code::Unauthenticated, format!("the certificate authority cannot be used: {why}"))
+    ApiError::new(Code::Unauthenticated, format!("cannot use the CA: {why}"))
 }
 
 fn failed(error: &rcgen::Error) -> ApiError {
-    ApiError::new(Code::Internal, format!("a certificate could not be made: {error}"))
+    ApiError::new(Code::Internal, format!("cannot create a certificate: {error}"))
 }
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ pub fn channel_to_any(
                     Ok(Ok(stream)) => return Ok(TokioIo::new(stream)),
                     Ok(Err(error)) => last = error,
                     Err(_) => {
-                        let what = format!("{address} did not answer in {share:?}");
+                        let what = format!("connection to {address} timed out after {share:?}");
                         last = std::io::Error::new(std::io::ErrorKind::TimedOut, what);
                     }
                 }
@@ -115,7 +115,7 @@ async fn secured(
     if stream.fill_buf().await?.is_empty() {
         return Err(std::io::Error::new(
             std::io::ErrorKind::UnexpectedEof,
-            "the coordinator closed the connection before it said a word",
+            "the coordinator closed the connection without responding",
         ));
     }
     Ok(stream)
@@ -142,8 +142,8 @@ pub async fn unix_channel(path: &std::path::Path) -> Result<Channel, ApiError> {
             ApiError::new(
                 Code::Unavailable,
                 format!(
-                    "no agent answers at {shown} ({}): start it with `strongroom agent run`, or \
-                     give its socket with --socket",
+                    "cannot connect to the agent at {shown} ({}): start it with `strongroom agent \
+                     run`, or pass its socket with --socket",
                     cause.unwrap_or_else(|| error.to_string())
                 ),
             )

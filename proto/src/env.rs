@@ -76,7 +76,7 @@ impl Env {
 
 /// Blocking work ended by a panic.
 #[derive(Debug, thiserror::Error)]
-#[error("the work {name} panicked")]
+#[error("task {name} panicked")]
 pub struct BlockingPanicked {
     /// Name of the work.
     pub name: &'static str,
@@ -274,7 +274,7 @@ pub fn incoming(
                 Ok(connection) => return Some((Ok(connection), (listener, refused))),
                 Err(error) => {
                     if let Some(times) = refused.due(()) {
-                        tracing::warn!(%error, times, "connections could not be accepted");
+                        tracing::warn!(%error, times, "failed to accept connections");
                     }
                     tokio::time::sleep(PAUSE).await;
                 }

@@ -184,26 +184,26 @@ fn describe_tls(error: &rustls::Error) -> ApiError {
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => ApiError::new(
             Code::WrongFleet,
-            "the coordinator belongs to another fleet: its certificate is not signed by the \
-                 CA this client trusts; check the address, and the ca file of this client",
+            "the coordinator belongs to another fleet: its certificate is not signed by the CA \
+             that this client trusts; check the address and this client's CA file",
         ),
         Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => ApiError::new(
             Code::WrongFleet,
-            "the server's certificate is not that of a coordinator of this fleet; check the \
-                 address",
+            "the server's certificate does not identify a coordinator of this fleet; check the \
+             address",
         ),
         Error::AlertReceived(AlertDescription::CertificateRequired) => ApiError::new(
             Code::Unauthenticated,
-            "the coordinator asks for a client certificate and none was sent; give certificate \
-             and key of this fleet",
+            "the coordinator requires a client certificate, but none was sent; configure a \
+             certificate and key from this fleet",
         ),
         Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
             ApiError::new(
                 Code::WrongFleet,
-                "the coordinator does not know the CA of this client's certificate: it belongs to \
-                 another fleet",
+                "the coordinator does not trust the CA of this client's certificate: it belongs \
+                 to another fleet",
             )
         }
         // TLS has one alert for both ends of the validity period.

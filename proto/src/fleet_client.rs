@@ -162,7 +162,7 @@ impl FleetClient {
         if addresses.is_empty() {
             return Err(ApiError::new(
                 Code::InvalidArgument,
-                "no coordinator address is given: name at least one",
+                "no coordinator address is configured: specify at least one",
             ));
         }
         let given = addresses.len();
@@ -232,7 +232,7 @@ impl FleetClient {
         });
         // What is known now is not lost before the process ends.
         if let Ok(Err((path, error))) = written.await {
-            tracing::warn!(path = %path.display(), %error, "coordinators are not remembered");
+            tracing::warn!(path = %path.display(), %error, "cannot save the coordinator addresses");
         }
     }
 
@@ -347,22 +347,22 @@ impl FleetClient {
         let written = self.env.blocking("remember-generation", move || said.write(&path)).await;
         // What is known now is not lost before the process ends.
         if let Ok(Err(error)) = written {
-            tracing::warn!(%error, "how new the fleet is, is not remembered");
+            tracing::warn!(%error, "cannot save the fleet generation");
         }
         Ok(())
     }
 
     fn older(&self, address: &str, said: Generation, newest: Generation) -> ApiError {
         let kept = match &self.generation_file {
-            Some(path) => format!("; if that one is given up for good, remove {}", path.display()),
+            Some(path) => format!("; if the newer fleet has been permanently abandoned, remove {}", path.display()),
             None => String::new(),
         };
         ApiError::new(
             Code::Rollback,
             format!(
-                "the coordinator at {address} is of a lost fleet (generation {}), and a newer one \
-                 (generation {}) took its place: switch the old coordinators off, and name those of \
-                 now{kept}",
+                "the coordinator at {address} belongs to a lost fleet (generation {}) that was \
+                 replaced by a newer one (generation {}): shut down the old coordinators, and \
+                 configure the addresses of the current ones{kept}",
                 said.number, newest.number
             ),
         )
@@ -454,7 +454,7 @@ impl FleetClient {
                 Err(_) => (
                     ApiError::new(
                         Code::DeadlineExceeded,
-                        format!("{address} gave no answer in {:?}", self.policy.call_timeout),
+                        format!("{address} did not respond within {:?}", self.policy.call_timeout),
                     ),
                     false,
                 ),
@@ -504,7 +504,7 @@ impl FleetClient {
             let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
             known.iter().find(|known| *known.address == *address).map(|it| it.channel.clone())
         };
-        let gone = || ApiError::new(Code::Unavailable, format!("{address} is no coordinator"));
+        let gone = || ApiError::new(Code::Unavailable, format!("{address} is not a coordinator"));
         let answer = call(channel.ok_or_else(gone)?).await;
         let answer = answer.map_err(|status| self.heard(status, address))?;
         self.require_newest(Generation::of(answer.metadata()), address).await?;
@@ -525,7 +525,7 @@ impl FleetClient {
 
 /// Those that are out of reach are what is waited for; what is wrong with others is told all the same.
 fn beside(out_of_reach: &ApiError, stranger: &ApiError) -> ApiError {
-    ApiError::new(out_of_reach.code(), format!("{out_of_reach}; besides, {stranger}"))
+    ApiError::new(out_of_reach.code(), format!("{out_of_reach}; in addition, {stranger}"))
 }
 
 /// What a coordinator answers. That it cannot use its own disk is its trouble alone: another may do what is asked.

@@ -58,7 +58,7 @@ impl Generation {
             _ => None,
         };
         kept.unwrap_or_else(|| {
-            tracing::warn!(path = %path.display(), "damaged: how new the fleet was is not known any more");
+            tracing::warn!(path = %path.display(), "the saved fleet generation is damaged and is ignored");
             Self::default()
         })
     }

@@ -109,7 +109,7 @@ impl Identity {
             .subject_alternative_name()
             .ok()
             .flatten()
-            .ok_or_else(|| wrong("the client certificate has no names"))?;
+            .ok_or_else(|| wrong("the client certificate has no subject alternative names"))?;
         names
             .value
             .general_names
@@ -118,7 +118,7 @@ impl Identity {
                 GeneralName::DNSName(name) => Self::from_dns_name(name),
                 _ => None,
             })
-            .ok_or_else(|| wrong("the client certificate names no coordinator, agent or operator"))
+            .ok_or_else(|| wrong("the client certificate does not identify a coordinator, agent or user"))
     }
 
     fn from_dns_name(name: &str) -> Option<Self> {

@@ -44,27 +44,28 @@ macro_rules! metric_names {
 pub const BUILD_INFO: Metric = Metric {
     name: "strongroom_build_info",
     kind: MetricKind::Gauge,
-    help: "1, by program (coordinator, agent) and version; of an agent also by `member_cluster`.",
+    help: "Always 1, by program (coordinator, agent) and version; agents also set `member_cluster`.",
 };
 
 /// Coordinators and agents tell it of what they know.
 pub const CERTIFICATE_EXPIRY: Metric = Metric {
     name: "strongroom_certificate_expiry_timestamp_seconds",
     kind: MetricKind::Gauge,
-    help: "When a certificate ends, by party: a `coordinator`'s own, that of its `authority`, and that of each \
-           cluster's `agent` (by `member_cluster`; NaN once it is revoked or deleted). An agent tells its own.",
+    help: "Certificate expiry time, by party: this `coordinator`, its CA (`authority`), and each \
+         cluster's `agent` (by `member_cluster`; NaN after it is revoked or deleted). An agent \
+         reports its own certificate.",
 };
 
 metric_names! {
     /// What both programs tell of themselves.
     COMMON + BUILD_INFO + CERTIFICATE_EXPIRY;
-    CPU Counter "process_cpu_seconds_total" "Processor time of the process, user and system, in whole seconds.";
+    CPU Counter "process_cpu_seconds_total" "User and system CPU time of the process, in whole seconds.";
     RESIDENT Gauge "process_resident_memory_bytes" "Resident memory of the process.";
     VIRTUAL Gauge "process_virtual_memory_bytes" "Virtual memory of the process.";
     THREADS Gauge "process_threads" "Threads of the process.";
-    OPEN_FILES Gauge "process_open_fds" "Files and connections that the process has open.";
-    OPEN_FILES_MAX Gauge "process_max_fds" "Files and connections that the process may have open.";
-    STARTED Gauge "process_start_time_seconds" "When the process began to serve, in seconds since 1970.";
+    OPEN_FILES Gauge "process_open_fds" "Open file descriptors of the process.";
+    OPEN_FILES_MAX Gauge "process_max_fds" "Maximum number of open file descriptors.";
+    STARTED Gauge "process_start_time_seconds" "Time at which the process started serving, in seconds since the Unix epoch.";
 }
 
 /// Bounds of every histogram, in seconds: from a fast fsync to the hours of a large upload.

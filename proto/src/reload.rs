@@ -29,14 +29,14 @@ pub async fn follow(env: &Env, files: &TlsFiles, tls: &TlsMaterial) {
             Ok(true) => tracing::info!(
                 event = "certificate_reread",
                 ends_ms = tls.facts().ends.as_millis(),
-                "another certificate is shown from now on"
+                "certificate reloaded"
             ),
             Ok(false) => {
-                tracing::info!(event = "certificate_unchanged", "the certificate is the same");
+                tracing::info!(event = "certificate_unchanged", "certificate unchanged");
             }
             Err(error) => tracing::warn!(
                 code = %error.code(), %error,
-                "the files of the certificate cannot be used: the one of before is"
+                "cannot load the certificate files; keeping the previous certificate"
             ),
         }
     }

@@ -50,13 +50,13 @@ where
             Ok(Some(said)) => match follow_authority(env, files, tls, &said).await {
                 Ok(is_behind) => is_behind,
                 Err(error) => {
-                    tracing::warn!(code = %error.code(), %error, "the fleet's authority is not followed");
+                    tracing::warn!(code = %error.code(), %error, "cannot switch to the fleet's new CA");
                     false
                 }
             },
             Ok(None) => false,
             Err(error) => {
-                tracing::debug!(%error, "what the fleet's authority is cannot be asked now");
+                tracing::debug!(%error, "cannot fetch the fleet's CA");
                 false
             }
         };
@@ -77,7 +77,7 @@ where
                     event = "certificate_renewed",
                     ends_ms,
                     authority = tls.facts().authority,
-                    "the certificate was renewed"
+                    "certificate renewed"
                 );
                 // A coordinator that has nothing newer itself is not asked again at once.
                 if is_behind && tls.facts().authority == facts.authority {
@@ -85,7 +85,7 @@ where
                 }
             }
             Err(error) => {
-                tracing::warn!(code = %error.code(), %error, "the certificate is not renewed yet");
+                tracing::warn!(code = %error.code(), %error, "certificate renewal failed; it will be retried");
                 pause(tls, delays.next().unwrap_or(DELAY_MAX)).await;
             }
         }
@@ -126,7 +126,7 @@ pub async fn follow_authority(
         tracing::info!(
             event = "authority_followed",
             number = said.number,
-            "the fleet's certificate authority is another one, named by the one before"
+            "switched to the fleet's new CA, which the previous CA signed"
         );
     }
     Ok(tls.facts().authority < said.number)
@@ -138,7 +138,7 @@ pub async fn follow_authority(
 /// When the fleet does not answer.
 pub async fn look(client: &FleetClient) -> Result<Option<Authorities>, ApiError> {
     let said = client
-        .call("asking for the certificate authority", |channel| async move {
+        .call("fetching the CA", |channel| async move {
             // Who has not moved on is of no interest here.
             let request = v1::GetAuthorityRequest { page_size: 1, ..Default::default() };
             EnrolmentClient::new(channel).get_authority(request).await

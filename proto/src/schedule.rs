@@ -8,7 +8,7 @@ use jiff::{Timestamp, Zoned};
 use proto_types::LogTime;
 
 /// How a pattern is written, for whoever wrote another one.
-const WRITE: &str = "write five fields, minute hour day month weekday, as \"30 2 * * *\"";
+const WRITE: &str = "use five cron fields (minute hour day month weekday), such as \"30 2 * * *\"";
 
 /// A cron pattern in a time zone.
 #[derive(Debug, Clone)]
@@ -30,8 +30,8 @@ impl Schedule {
         let fields: Vec<&str> = pattern.split_whitespace().collect();
         if fields.len() > 5 && !names_seconds(&fields) {
             return Err(refused(
-                "there is a field too many: the first would be seconds, and it would come due more often \
-                 than it looks",
+                "too many fields: the first would be read as seconds, so the schedule would run \
+                 more often than intended",
             ));
         }
         if let Some(wide) = wide_step(&fields) {
@@ -41,13 +41,13 @@ impl Schedule {
             TimeZone::UTC
         } else {
             TimeZone::get(zone).map_err(|error| {
-                format!("time_zone: {zone:?}: {error}; write UTC or a name as Europe/Berlin")
+                format!("time_zone: {zone:?}: {error}; use UTC or an IANA name such as Europe/Berlin")
             })?
         };
         let schedule = Self { cron, zone };
         match schedule.next(LogTime::ZERO) {
             Some(_) => Ok(schedule),
-            None => Err(refused("it never comes due, for there is no such day")),
+            None => Err(refused("the schedule never runs, because that date does not exist")),
         }
     }
 
@@ -93,7 +93,8 @@ fn wide_step(fields: &[&str]) -> Option<String> {
     fields.iter().zip(values).find_map(|(field, values)| {
         let steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
         let wide = steps.max().filter(|step| step > values)?;
-        Some(format!("{field} is every {wide}th of {values}, and would come due more often"))
+        Some(format!("the step {wide} in {field} exceeds the field's {values} values, so the schedule \
+             would run more often than intended"))
     })
 }
 

@@ -209,7 +209,7 @@ pub fn secured(
         .buffer_unordered(HANDSHAKES)
         .filter_map(|handshake| async move {
             handshake
-                .inspect_err(|error| tracing::debug!(%error, "a handshake failed"))
+                .inspect_err(|error| tracing::debug!(%error, "TLS handshake failed"))
                 .ok()
                 .map(Ok)
         })

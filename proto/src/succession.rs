@@ -60,8 +60,8 @@ pub fn follow(trusted: &[Vec<u8>], said: &Authorities) -> Result<Vec<Vec<u8>>, A
     if !believed[said.former.len()] {
         return Err(ApiError::new(
             proto_types::Code::Unauthenticated,
-            "the coordinators name a root certificate that the trusted one did not: do not trust \
-             them, and compare their tls/ca.pem with yours",
+            "the coordinators present a root certificate that the trusted root did not sign: do \
+             not trust them, and compare their tls/ca.pem with yours",
         ));
     }
     let mut from_now_on = vec![said.root.clone()];

@@ -135,7 +135,7 @@ impl ClientTls {
 pub(crate) fn unusable(what: &str, why: &str) -> ApiError {
     ApiError::new(
         Code::Unauthenticated,
-        format!("the {what} cannot be used: {why}; is it the PEM file it should be?"),
+        format!("cannot use the {what}: {why}; check that it is the correct PEM file"),
     )
 }
 
@@ -156,13 +156,13 @@ fn certified(certificate_pem: &[u8], key_pem: &[u8]) -> Result<Renewed, ApiError
     let chain = CertificateDer::pem_slice_iter(certificate_pem)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| unusable("certificate", &error.to_string()))?;
-    let leaf = chain.first().ok_or_else(|| unusable("certificate", "it holds none"))?;
+    let leaf = chain.first().ok_or_else(|| unusable("certificate", "the file contains no certificate"))?;
     let facts = Facts::of(leaf)?;
     let key = PrivateKeyDer::from_pem_slice(key_pem)
         .map_err(|error| unusable("key", &error.to_string()))?;
     let provider = rustls::crypto::ring::default_provider();
     let certified = CertifiedKey::from_der(chain, key, &provider)
-        .map_err(|error| unusable("key of this certificate", &error.to_string()))?;
+        .map_err(|error| unusable("certificate's private key", &error.to_string()))?;
     Ok(Renewed { certified: Arc::new(certified), facts })
 }
 
@@ -207,7 +207,7 @@ impl TlsFiles {
         let (_, pem) = x509_parser::pem::parse_x509_pem(&certificate_pem).map_err(|_| {
             ApiError::new(
                 Code::Unauthenticated,
-                format!("{} holds no PEM certificate", self.certificate.display()),
+                format!("{} contains no PEM certificate", self.certificate.display()),
             )
         })?;
         let identity = Identity::from_certificate(&pem.contents)?;
@@ -267,7 +267,7 @@ impl TlsMaterial {
         let renewed = certified(chain.as_bytes(), key.to_pem().as_bytes())?;
         let all = certificates_of(chain.as_bytes())?;
         if Identity::from_certificate(&all[0])? != self.identity {
-            return Err(unusable("new certificate", "it is of another party"));
+            return Err(unusable("new certificate", "it was issued for a different identity"));
         }
         let trusted = self.trust.verify_client_cert(&all[0], &all[1..], UnixTime::now()).map(drop);
         trusted.map_err(|error| untrusted_new_certificate(&error))?;
@@ -306,7 +306,7 @@ impl TlsMaterial {
         let new = other.own.now();
         let chain = &new.certified.cert;
         if other.identity != self.identity {
-            return Err(unusable("new certificate", "it is of another party"));
+            return Err(unusable("new certificate", "it was issued for a different identity"));
         }
         let trusted = other.trust.verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
         trusted.map_err(|error| untrusted_new_certificate(&error))?;

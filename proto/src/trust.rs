@@ -39,7 +39,7 @@ impl Now {
             store.add(root).map_err(|error| unusable(error.to_string()))?;
         }
         if store.is_empty() {
-            return Err(unusable("it holds no certificate".to_owned()));
+            return Err(unusable("it contains no certificate".to_owned()));
         }
         let (store, provider) = (Arc::new(store), provider());
         let servers =

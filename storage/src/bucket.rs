@@ -190,7 +190,7 @@ impl Bucket {
                 self.failed(Action::Read, name, error)
             }
             Ok(_) => {
-                let absent = Cause::Own(Code::BundleNotFound, "it is not there".to_owned());
+                let absent = Cause::Own(Code::BundleNotFound, "the object does not exist".to_owned());
                 self.failed(Action::Read, name, absent)
             }
             Err(error) => self.failed(Action::List, "", error),
@@ -206,7 +206,7 @@ impl Bucket {
         match (self.waits.block_on(request(&*store)), without_checksums) {
             (Err(error), Some(store)) if error::knows_no_checksum(&error) => {
                 let written = self.waits.block_on(request(&*store))?;
-                tracing::info!(bucket = %self, "the store knows no checksums: none are sent");
+                tracing::info!(bucket = %self, "the object store does not support checksums; disabling them");
                 let mut way = self.way.write().unwrap_or_else(PoisonError::into_inner);
                 // Unless other credentials came meanwhile.
                 if way.without_checksums.as_ref().is_some_and(|now| Arc::ptr_eq(now, &store)) {
@@ -246,7 +246,8 @@ impl Bucket {
             }
         }
         let text =
-            format!("the store said {PUTS} times that the name is in use, and shows nothing");
+            format!("the object store reported {PUTS} times that the object exists, but does not \
+                 return it");
         Err(self.failed(Action::Write, name, Cause::Own(Code::Unavailable, text)))
     }
 

@@ -219,8 +219,8 @@ pub enum BundleError {
     },
     /// The reserve would be touched, or the disk is full.
     #[error(
-        "no room for bundle {id}: {} are free and {} are kept in reserve; new bundles are taken \
-         again by themselves once there is room", ByteCount::new(*free_bytes),
+        "not enough disk space for bundle {id}: {} free, {} reserved; uploads resume \
+         automatically when space is available", ByteCount::new(*free_bytes),
         ByteCount::new(*reserve_bytes)
     )]
     NoSpace {
@@ -232,19 +232,19 @@ pub enum BundleError {
         reserve_bytes: u64,
     },
     /// Not held here.
-    #[error("bundle {id} is not held here")]
+    #[error("bundle {id} is not stored on this node")]
     NotFound {
         /// The bundle.
         id: BundleId,
     },
     /// Written to without a begin.
-    #[error("no upload of bundle {id} was begun here: begin it again")]
+    #[error("no upload of bundle {id} is in progress on this node: start it again")]
     NotBegun {
         /// The bundle.
         id: BundleId,
     },
     /// A write that does not continue what is there.
-    #[error("bundle {id} has {have} bytes here, so a write at {offset} does not continue it")]
+    #[error("cannot continue the upload of bundle {id} at offset {offset}: this node has {have} bytes")]
     WrongOffset {
         /// The bundle.
         id: BundleId,
@@ -254,7 +254,7 @@ pub enum BundleError {
         offset: u64,
     },
     /// An upload ended with another length than announced.
-    #[error("bundle {id} has {have} bytes where {expected} were announced")]
+    #[error("bundle {id} has {have} bytes, but {expected} were declared")]
     WrongLength {
         /// The bundle.
         id: BundleId,
@@ -264,7 +264,7 @@ pub enum BundleError {
         expected: u64,
     },
     /// An upload whose bytes are not those of its name.
-    #[error("the bytes uploaded as bundle {id} have the digest {found}: send it again")]
+    #[error("checksum mismatch: the data uploaded as bundle {id} has digest {found}; upload it again")]
     WrongDigest {
         /// The name.
         id: BundleId,
@@ -272,7 +272,7 @@ pub enum BundleError {
         found: BundleId,
     },
     /// A held copy whose bytes are not those of its name.
-    #[error("the copy of bundle {id} kept here is damaged: its bytes have the digest {found}")]
+    #[error("this node's copy of bundle {id} is damaged: its digest is {found}")]
     Damaged {
         /// The name.
         id: BundleId,
@@ -286,7 +286,7 @@ pub enum BundleError {
         source: Box<BucketError>,
     },
     /// The end of the file is no header.
-    #[error("the copy of bundle {id} kept here has no header that this program reads")]
+    #[error("this node's copy of bundle {id} has an invalid or unsupported header")]
     Header {
         /// The bundle.
         id: BundleId,

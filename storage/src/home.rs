@@ -47,8 +47,8 @@ pub enum HomeError {
     },
     /// Another process uses it.
     #[error(
-        "the data directory {} is in use by another process: stop that coordinator first, or \
-         give this one a directory of its own", path.display()
+        "the data directory {} is in use by another process: stop that coordinator first, or use \
+         a separate directory", path.display()
     )]
     InUse {
         /// The directory.
@@ -56,7 +56,7 @@ pub enum HomeError {
     },
     /// Nothing was made here yet.
     #[error(
-        "{} is no coordinator's data directory: it has no HOME file; initialise it first, or \
+        "{} is not a coordinator data directory: it has no HOME file; initialize it first, or \
          correct the path", path.display()
     )]
     NotInitialised {
@@ -64,7 +64,7 @@ pub enum HomeError {
         path: PathBuf,
     },
     /// There is one already.
-    #[error("{} already is the data directory of {found}", path.display())]
+    #[error("{} is already the data directory of {found}", path.display())]
     AlreadyInitialised {
         /// The directory.
         path: PathBuf,
@@ -73,8 +73,8 @@ pub enum HomeError {
     },
     /// Parts of a data directory without its identity: somebody lost the file.
     #[error(
-        "{} holds {part} but no HOME file: refusing to start over a data directory that lost its \
-         identity; {REJOIN}", path.display()
+        "{} contains {part} but no HOME file: refusing to reinitialize a data directory that lost \
+         its identity; {REJOIN}", path.display()
     )]
     Orphaned {
         /// The directory.
@@ -92,8 +92,8 @@ pub enum HomeError {
     },
     /// Written by a newer program.
     #[error(
-        "the data directory {} has version {found}, this program knows up to {newest}: \
-         start the newer strongroom that wrote it", path.display()
+        "the data directory {} has format version {found}, but this build supports up to \
+         {newest}: run the newer strongroom that wrote it", path.display()
     )]
     UnsupportedVersion {
         /// The directory.
@@ -105,8 +105,8 @@ pub enum HomeError {
     },
     /// An upgrade of the directory was begun that is not from its version to a higher one.
     #[error(
-        "{} names an upgrade that this program does not know ({found:?}): start the newer \
-         strongroom that began it", path.display()
+        "{} records an unfinished upgrade that this build does not support ({found:?}): run the \
+         newer strongroom that started it", path.display()
     )]
     UnknownUpgrade {
         /// The file.
@@ -128,14 +128,14 @@ pub enum HomeError {
         expected: HomeIdentity,
     },
     /// The log could not be made, or is gone.
-    #[error("the log of the data directory cannot be used")]
+    #[error("cannot use the Raft log in the data directory")]
     Log(#[from] LogError),
 }
 
 /// The way out of damaged durable state, in every message about it. A node that forgot a vote or
 /// an entry it had acknowledged must never come back under its old id.
-pub(crate) const REJOIN: &str = "remove this node from the fleet and let it rejoin as a new node, \
-     with a new id and an empty data directory; its bundles can be kept for `export`";
+pub(crate) const REJOIN: &str = "remove this node from the fleet and rejoin it as a new node, with a new ID and an empty data \
+     directory; you can keep its bundles for `export`";
 
 impl HomeError {
     /// The stable code.
@@ -210,7 +210,8 @@ impl DataDir {
             Some(_) if log::was_used(&*disk, &path.join("log"))? => {
                 return Err(HomeError::Damaged {
                     path: path.join(IDENTITY_FILE),
-                    what: "it says that the directory was never finished, and its log was written to",
+                    what: "it marks the directory as not fully initialized, but the Raft log has \
+                         entries",
                 });
             }
             Some(_) => {}
@@ -283,7 +284,7 @@ impl DataDir {
 
     fn open_any_at(disk: Arc<dyn Disk>, path: &Path, newest: Level) -> Result<Self, HomeError> {
         let not_initialised = || HomeError::NotInitialised { path: path.to_owned() };
-        if !disk.exists(path).map_err(failed("look for", path))? {
+        if !disk.exists(path).map_err(failed("check for", path))? {
             return Err(not_initialised());
         }
         let Some(before) = read_identity(&*disk, path, newest)? else {
@@ -465,7 +466,7 @@ fn take_lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn DiskLock>, HomeErro
 
 fn refuse_orphans(disk: &dyn Disk, path: &Path) -> Result<(), HomeError> {
     for part in ["log", "snapshots", "bundles", "audit", "ledger"] {
-        if disk.exists(&path.join(part)).map_err(failed("look into", path))? {
+        if disk.exists(&path.join(part)).map_err(failed("inspect", path))? {
             return Err(HomeError::Orphaned { path: path.to_owned(), part });
         }
     }
@@ -507,7 +508,7 @@ fn read_identity(
         Err(source) => return Err(HomeError::Io { action: "read", path: file, source }),
     };
     let damaged = |what| HomeError::Damaged { path: file.clone(), what };
-    let text = String::from_utf8(content).map_err(|_| damaged("it is no text"))?;
+    let text = String::from_utf8(content).map_err(|_| damaged("it is not valid UTF-8"))?;
     let lines: Vec<&str> = text.lines().collect();
     let field = |line: usize, name: &'static str| {
         lines
@@ -521,7 +522,7 @@ fn read_identity(
     }
     // The version first: a newer file may have more lines and another checksum.
     let version: u16 =
-        field(1, "version")?.parse().map_err(|_| damaged("the version is no number"))?;
+        field(1, "version")?.parse().map_err(|_| damaged("the version is not a number"))?;
     if version > newest.get() {
         return Err(HomeError::UnsupportedVersion {
             path: path.to_owned(),
@@ -531,12 +532,12 @@ fn read_identity(
     }
     let body = text.len() - lines.last().map_or(0, |l| l.len() + 1);
     let checksum = u32::from_str_radix(field(6, "crc32c")?, 16)
-        .map_err(|_| damaged("the checksum is no number"))?;
+        .map_err(|_| damaged("the checksum is not a number"))?;
     if lines.len() != 7
         || !text.ends_with('\n')
         || checksum != crc32c::crc32c(&text.as_bytes()[..body])
     {
-        return Err(damaged("the checksum does not fit"));
+        return Err(damaged("the checksum does not match"));
     }
     let to = Level::new(version);
     let upgrade = field(2, "upgrade")?;
@@ -553,8 +554,8 @@ fn read_identity(
         "ready" => State::Ready,
         _ => return Err(damaged("the state is unknown")),
     };
-    let fleet = field(4, "fleet")?.parse().map_err(|_| damaged("the fleet id is wrong"))?;
-    let node = field(5, "node")?.parse().map_err(|_| damaged("the node id is wrong"))?;
+    let fleet = field(4, "fleet")?.parse().map_err(|_| damaged("the fleet ID is invalid"))?;
+    let node = field(5, "node")?.parse().map_err(|_| damaged("the node ID is invalid"))?;
     Ok(Some(IdentityFile { state, identity: HomeIdentity { fleet, node }, mark }))
 }
 

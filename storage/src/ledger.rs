@@ -205,8 +205,8 @@ pub struct RebuildReport {
 pub enum LedgerError {
     /// sled said no.
     #[error(
-        "cannot {action} the ledger {}: it may be deleted while the coordinator is stopped, and \
-         is rebuilt at the next start", path.display()
+        "cannot {action} the ledger {}: you can delete it while the coordinator is stopped, and \
+         it is rebuilt at the next start", path.display()
     )]
     Sled {
         /// What was tried.
@@ -230,8 +230,8 @@ pub enum LedgerError {
     },
     /// A row that no program wrote.
     #[error(
-        "the ledger {} holds a row that cannot be read: delete the directory while the \
-         coordinator is stopped, and it is rebuilt at the next start", path.display()
+        "the ledger {} contains an unreadable row: delete the directory while the coordinator is \
+         stopped, and it is rebuilt at the next start", path.display()
     )]
     Damaged {
         /// Where it is.

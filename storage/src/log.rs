@@ -103,8 +103,8 @@ pub enum LogError {
     },
     /// A segment of another fleet or node.
     #[error(
-        "the log file {} was written by node {found_node} of fleet {found_fleet}: \
-         it does not belong into this data directory", path.display()
+        "the log file {} was written by node {found_node} of fleet {found_fleet}: it does not \
+         belong in this data directory", path.display()
     )]
     WrongIdentity {
         /// The file.
@@ -116,8 +116,8 @@ pub enum LogError {
     },
     /// Written by a newer program.
     #[error(
-        "the log file {} has version {found}, this program reads {LOG_VERSION}: \
-         start the newer strongroom that wrote it", path.display()
+        "the log file {} has format version {found}, but this build supports version \
+         {LOG_VERSION}: run the newer strongroom that wrote it", path.display()
     )]
     UnsupportedVersion {
         /// The file.
@@ -126,15 +126,15 @@ pub enum LogError {
         found: u8,
     },
     /// A record longer than any this log takes.
-    #[error("a record of {bytes} bytes is too long for the log, which takes {RECORD_BYTES_MAX}")]
+    #[error("a record of {bytes} bytes exceeds the log's limit of {RECORD_BYTES_MAX}")]
     TooLarge {
         /// Its length.
         bytes: usize,
     },
     /// An earlier write or sync failed; what is on disk is not known, so nothing more is written.
     #[error(
-        "the log takes no more writes since one failed ({reason}): restart the node once the \
-         disk is sound"
+        "the log is read-only after a failed write ({reason}): repair the disk, then restart the \
+         node"
     )]
     Poisoned {
         /// The first failure.
@@ -181,7 +181,7 @@ pub(crate) fn create(disk: &dyn Disk, dir: &Path, owner: HomeIdentity) -> Result
 /// Whether anything was ever written to a log: an attempt to make one that was cut off has not come
 /// so far.
 pub(crate) fn was_used(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
-    if !disk.exists(dir).map_err(LogError::io("look for", dir))? {
+    if !disk.exists(dir).map_err(LogError::io("check for", dir))? {
         return Ok(false);
     }
     for entry in disk.list(dir).map_err(LogError::io("list", dir))? {
@@ -205,7 +205,7 @@ pub(crate) fn was_used(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
 pub(crate) fn require(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     let marker = marker::path(dir);
     for path in [dir, &marker] {
-        if !disk.exists(path).map_err(LogError::io("look for", path))? {
+        if !disk.exists(path).map_err(LogError::io("check for", path))? {
             return Err(LogError::Missing { path: path.to_owned() });
         }
     }

@@ -26,8 +26,8 @@ pub enum CodecError {
     },
     /// Written by a newer program.
     #[error(
-        "an encoded {what} has version {found}, this program reads {CODEC_VERSION}: \
-         use a newer strongroom"
+        "an encoded {what} has format version {found}, but this build supports version \
+         {CODEC_VERSION}: use a newer strongroom"
     )]
     UnsupportedVersion {
         /// What was expected.

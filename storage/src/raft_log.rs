@@ -427,7 +427,7 @@ impl LogContents {
 /// The checksums fit, so these bytes are what a program wrote: not this one.
 fn not_understood(home: &DataDir, source: raft_codec::CodecError) -> LogError {
     LogError::Io {
-        action: "understand a record of",
+        action: "decode a record in",
         path: home.log_dir(),
         source: io::Error::new(io::ErrorKind::InvalidData, source),
     }

@@ -74,7 +74,7 @@ pub enum SnapshotError {
         what: &'static str,
     },
     /// What it covers does not read.
-    #[error("the snapshot file {} is damaged (what it covers does not read)", path.display())]
+    #[error("the snapshot file {} is damaged (cannot decode its metadata)", path.display())]
     Meta {
         /// The file.
         path: PathBuf,
@@ -84,8 +84,8 @@ pub enum SnapshotError {
     },
     /// Written by a newer program.
     #[error(
-        "the snapshot file {} has version {found}, this program reads {SNAPSHOT_VERSION}: \
-         start the newer strongroom that wrote it", path.display()
+        "the snapshot file {} has format version {found}, but this build supports version \
+         {SNAPSHOT_VERSION}: run the newer strongroom that wrote it", path.display()
     )]
     UnsupportedVersion {
         /// The file.
@@ -94,7 +94,7 @@ pub enum SnapshotError {
         found: u16,
     },
     /// Of another fleet.
-    #[error("the snapshot file {} was made by fleet {found}, not by this one", path.display())]
+    #[error("the snapshot file {} belongs to another fleet ({found})", path.display())]
     WrongFleet {
         /// The file.
         path: PathBuf,
@@ -103,8 +103,8 @@ pub enum SnapshotError {
     },
     /// Without this file the state cannot be rebuilt: the log begins after the next older one.
     #[error(
-        "{} is missing or damaged, and the log alone does not reach back to the snapshot before \
-         it: the state of this node cannot be rebuilt; {REJOIN}", path.display()
+        "cannot rebuild this node's state: {} is missing or damaged, and the log does not reach \
+         back to the previous snapshot; {REJOIN}", path.display()
     )]
     Unrecoverable {
         /// The file, or the directory when there is none at all.
@@ -114,7 +114,7 @@ pub enum SnapshotError {
         source: Option<Box<SnapshotError>>,
     },
     /// A received snapshot is not the one that was sent.
-    #[error("the snapshot that was received has the digest {found}, the one sent {expected}")]
+    #[error("the received snapshot has digest {found}, but the sender's has {expected}")]
     WrongDigest {
         /// Of what was received.
         found: SnapshotDigest,

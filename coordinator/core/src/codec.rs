@@ -42,15 +42,15 @@ pub const STATE_MAGIC: [u8; 8] = *b"SRSTATE\0";
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     /// Nothing there.
-    #[error("the {what} is empty: restore the file it came from, or rejoin as a new node")]
+    #[error("the {what} is empty: restore the file that it came from, or rejoin as a new node")]
     Empty {
         /// What was read.
         what: &'static str,
     },
     /// Written by another version of the program.
     #[error(
-        "the {what} has version {found}, this program reads {newest}: use the strongroom that \
-         wrote it, or a newer one"
+        "the {what} has format version {found}, but this build supports up to {newest}: use the \
+         strongroom version that wrote it, or a newer one"
     )]
     UnsupportedVersion {
         /// What was read.
@@ -61,7 +61,7 @@ pub enum DecodeError {
         newest: u16,
     },
     /// A command, outcome, row or field of a newer program.
-    #[error("the {what} holds something this program does not know: use a newer strongroom")]
+    #[error("the {what} contains data that this build does not support: use a newer strongroom")]
     Unknown {
         /// What was read.
         what: &'static str,
@@ -84,16 +84,16 @@ pub enum DecodeError {
         field: &'static str,
     },
     /// The first bytes are not those of a state.
-    #[error("this is no strongroom state: the first bytes are wrong")]
+    #[error("not a strongroom state file: the magic bytes are wrong")]
     NotAState,
     /// A row is longer than any encoder writes.
-    #[error("the state is damaged: a row claims to be {bytes} bytes long")]
+    #[error("the state is damaged: a row has an invalid length of {bytes} bytes")]
     RowTooLong {
         /// The length it claims.
         bytes: u32,
     },
     /// The rows were not all there.
-    #[error("the state is damaged: it has {found} rows where {expected} were written")]
+    #[error("the state is damaged: found {found} rows, but expected {expected}")]
     RowCount {
         /// Rows found.
         found: u64,
@@ -101,13 +101,13 @@ pub enum DecodeError {
         expected: u64,
     },
     /// The rows contradict each other.
-    #[error("the state is damaged: its rows contradict each other ({what})")]
+    #[error("the state is damaged: its rows are inconsistent ({what})")]
     Contradiction {
         /// What does not fit.
         what: &'static str,
     },
     /// The reader failed, or ended before the last row.
-    #[error("the state could not be read to its end")]
+    #[error("cannot read the complete state")]
     Read(#[source] io::Error),
 }
 

@@ -13,11 +13,12 @@ use proto_types::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// Nothing works before `InitFleet`.
-    #[error("there is no fleet yet: create it first")]
+    #[error("the fleet is not initialized: run `strongroom fleet init` first")]
     FleetMissing,
     /// The fleet is there already, and another one.
     #[error(
-        "this log already belongs to fleet {name} ({fleet}): start a new fleet on empty data directories"
+        "these coordinators already belong to fleet {name} ({fleet}): use empty data directories \
+         for a new fleet"
     )]
     FleetExists {
         /// The fleet that is there.
@@ -26,13 +27,13 @@ pub enum Refusal {
         name: String,
     },
     /// A field of the command breaks its rule.
-    #[error("the {field} is not valid: {}", field.rule())]
+    #[error("invalid {field}: {}", field.rule())]
     InvalidField {
         /// Which.
         field: Field,
     },
     /// A bound is reached.
-    #[error("{limit} would be {have}, the limit is {max}: {}", limit.remedy())]
+    #[error("{limit} would be {have}, but the limit is {max}: {}", limit.remedy())]
     LimitReached {
         /// Which.
         limit: Limit,
@@ -42,7 +43,7 @@ pub enum Refusal {
         max: u64,
     },
     /// The cluster id is taken by a cluster with other properties.
-    #[error("cluster id {cluster} is already registered with other properties: draw a new id")]
+    #[error("cluster ID {cluster} is already registered with different properties: generate a new ID")]
     ClusterExists {
         /// The id.
         cluster: ClusterId,
@@ -57,7 +58,8 @@ pub enum Refusal {
     },
     /// The Kubernetes cluster is registered already.
     #[error(
-        "the Kubernetes cluster with kube-system uid {uid} is already registered as {cluster}: use that one"
+        "the Kubernetes cluster with kube-system UID {uid} is already registered as {cluster}: \
+         use that cluster"
     )]
     KubeSystemUidTaken {
         /// The UID.
@@ -66,13 +68,14 @@ pub enum Refusal {
         cluster: ClusterId,
     },
     /// No such cluster.
-    #[error("cluster {cluster} is not registered: register it, or check the id")]
+    #[error("cluster {cluster} is not registered: register it, or check the ID")]
     ClusterUnknown {
         /// The id.
         cluster: ClusterId,
     },
     /// No such recovery point.
-    #[error("cluster {cluster} has no recovery point {sequence}: list its points and choose one")]
+    #[error("cluster {cluster} has no backup {sequence}: run `strongroom backup list` to see its \
+         backups")]
     PointUnknown {
         /// Whose.
         cluster: ClusterId,
@@ -81,8 +84,8 @@ pub enum Refusal {
     },
     /// Another agent is active (E1), or this one never acquired an epoch.
     #[error(
-        "epoch {offered} of cluster {cluster} is not the current one ({current}): another agent is \
-         active, stop one of them or acquire a new epoch"
+        "epoch {offered} of cluster {cluster} is stale (the current epoch is {current}): another \
+         agent is active; stop one of them or acquire a new epoch"
     )]
     StaleEpoch {
         /// Whose.
@@ -94,8 +97,8 @@ pub enum Refusal {
     },
     /// The point does not follow the cluster's head.
     #[error(
-        "point {offered} of cluster {cluster} does not follow its head, which is {head}: refetch \
-         the head and collect again"
+        "backup {offered} of cluster {cluster} does not follow its newest backup, {head}: fetch \
+         the newest backup and collect again"
     )]
     StaleHead {
         /// Whose.
@@ -107,8 +110,9 @@ pub enum Refusal {
     },
     /// The parent that was named is the head's number, but not its manifest.
     #[error(
-        "the parent of the new point of cluster {cluster} has another manifest than its head \
-         {head}: refetch the head, and find out who served the other one"
+        "the parent manifest of the new backup of cluster {cluster} does not match its newest \
+         backup, {head}: fetch the newest backup again, and find out which coordinator served the \
+         other manifest"
     )]
     ParentManifestDiffers {
         /// Whose.
@@ -117,38 +121,39 @@ pub enum Refusal {
         head: Sequence,
     },
     /// The lease is over or never was.
-    #[error("lease {lease} is over or never was: open a new one and start again")]
+    #[error("lease {lease} has expired or does not exist: open a new lease and start again")]
     LeaseGone {
         /// The lease.
         lease: LeaseId,
     },
     /// The lease id is taken.
-    #[error("lease {lease} exists already for something else: draw a new id")]
+    #[error("lease {lease} is already in use for another operation: generate a new ID")]
     LeaseExists {
         /// The lease.
         lease: LeaseId,
     },
     /// The lease belongs to another upload.
     #[error(
-        "lease {lease} was not opened for this cluster, epoch and parent: open one for this upload"
+        "lease {lease} was not opened for this cluster, epoch and parent backup: open a new lease \
+         for this upload"
     )]
     LeaseOfAnother {
         /// The lease.
         lease: LeaseId,
     },
     /// A commit of new content without an upload lease.
-    #[error("a point with new content needs its upload lease: open an upload first")]
+    #[error("a backup with new content needs an upload lease: open an upload first")]
     LeaseRequired,
     /// A commit that carries its bundles, where they cannot come by the log now.
     #[error(
-        "the voters are being changed, or bundles belong into the bucket: upload this point's bundles \
-         first, then commit them"
+        "cannot commit bundles inline during a membership change or while bundles are stored in a \
+         bucket: upload this backup's bundles first, then commit"
     )]
     UploadFirst,
     /// The session's result is not kept any more, so that nobody can tell if it is a repeat.
     #[error(
-        "request {number} of session {session} is older than the results that are kept, or the \
-         session has expired: look whether it was done, then go on in a new session"
+        "the result of request {number} in session {session} is no longer cached, or the session \
+         has expired: check whether the request took effect, then continue in a new session"
     )]
     SessionExpired {
         /// The session.
@@ -158,7 +163,7 @@ pub enum Refusal {
     },
     /// A statement that nothing changed, where there is nothing before.
     #[error(
-        "the first point of cluster {cluster} cannot be an unchanged one: send a full manifest"
+        "the first backup of cluster {cluster} cannot be marked as unchanged: send a full manifest"
     )]
     FirstPointUnchanged {
         /// Whose.
@@ -166,8 +171,8 @@ pub enum Refusal {
     },
     /// The signature of an unchanged point does not fit (K3).
     #[error(
-        "the statement for point {sequence} of cluster {cluster} is not signed by its key over the \
-         head's manifest: sign it anew with the cluster's signing key"
+        "the statement for backup {sequence} of cluster {cluster} has no valid signature over the \
+         newest manifest: sign it again with the cluster's signing key"
     )]
     BadStatement {
         /// Whose.
@@ -176,7 +181,7 @@ pub enum Refusal {
         sequence: Sequence,
     },
     /// A header that cannot be read or is not signed by the cluster (K3).
-    #[error("the header of bundle {bundle} is not acceptable: {problem}")]
+    #[error("invalid header in bundle {bundle}: {problem}")]
     HeaderRefused {
         /// The bundle.
         bundle: BundleId,
@@ -185,8 +190,8 @@ pub enum Refusal {
     },
     /// A signed header that says something else than the commit (K3).
     #[error(
-        "the header of bundle {bundle} names another {field} than this commit requires: seal the \
-         bundle anew for this point"
+        "the {field} in the header of bundle {bundle} does not match this commit: create the \
+         bundle again for this backup"
     )]
     HeaderMismatch {
         /// The bundle.
@@ -195,22 +200,22 @@ pub enum Refusal {
         field: HeaderField,
     },
     /// A bundle is named twice, or is kept already.
-    #[error("bundle {bundle} is already there: name each added and dropped bundle once")]
+    #[error("duplicate bundle {bundle}: list each added or dropped bundle only once")]
     BundleRepeated {
         /// The bundle.
         bundle: BundleId,
     },
     /// A dropped bundle that the parent does not need.
     #[error(
-        "the bundle that begins with {prefix} cannot be dropped: the parent point needs none, or \
-         more than one, of that beginning"
+        "cannot drop the bundle with prefix {prefix}: the prefix must match exactly one bundle of \
+         the parent backup"
     )]
     DroppedUnknown {
         /// How its id begins.
         prefix: BundlePrefix,
     },
     /// A bundle of the point that is neither added nor inherited.
-    #[error("the point lacks its {role} {bundle}: upload it, or do not drop it")]
+    #[error("the backup lacks its {role} {bundle}: upload it, or do not drop it")]
     RoleMissing {
         /// What it is for.
         role: Role,
@@ -218,7 +223,7 @@ pub enum Refusal {
         bundle: BundleId,
     },
     /// A bundle in a role that it cannot play.
-    #[error("bundle {bundle} cannot be the point's {role}: {}", role.rule())]
+    #[error("bundle {bundle} cannot be the backup's {role}: {}", role.rule())]
     RoleWrong {
         /// What it should be for.
         role: Role,
@@ -226,15 +231,15 @@ pub enum Refusal {
         bundle: BundleId,
     },
     /// A manifest, key bundle or wraps that nothing in the point refers to.
-    #[error("bundle {bundle} is of no use in the point: drop it")]
+    #[error("bundle {bundle} is not used by the backup: drop it")]
     Surplus {
         /// The bundle.
         bundle: BundleId,
     },
     /// The key bundle lacks keys (B4).
     #[error(
-        "key bundle {key_bundle} lacks {missing} keys that the point's bundles are sealed under, \
-         the first is {first}: seal a key bundle with all keys and commit it with them"
+        "key bundle {key_bundle} lacks {missing} keys that the backup's bundles are encrypted \
+         with, starting with {first}: commit a key bundle that contains all keys"
     )]
     KeysMissing {
         /// The key bundle.
@@ -246,8 +251,8 @@ pub enum Refusal {
     },
     /// A needed bundle is not on a majority (B1).
     #[error(
-        "bundle {bundle} is durable on {have} of the {need} voters that make a majority: upload it \
-         again, or wait for its repair"
+        "bundle {bundle} is stored on {have} of the {need} voters needed for a quorum: upload it \
+         again, or wait for it to be repaired"
     )]
     BundleNotDurable {
         /// The bundle.
@@ -258,14 +263,14 @@ pub enum Refusal {
         need: u64,
     },
     /// No such coordinator was admitted.
-    #[error("node {node} is not known: add it first, or check the id with `strongroom node list`")]
+    #[error("unknown node {node}: add it first, or check the ID with `strongroom node list`")]
     NodeUnknown {
         /// The node.
         node: NodeId,
     },
     /// A removed coordinator does not come back.
     #[error(
-        "node {node} was removed from the fleet, and its id is not used again: add it as a new node"
+        "node {node} was removed from the fleet, and its ID cannot be reused: add it as a new node"
     )]
     NodeWasRemoved {
         /// The node.
@@ -280,33 +285,35 @@ pub enum Refusal {
         node: NodeId,
     },
     /// A voter cannot be taken away just so.
-    #[error("node {node} votes, or is about to: remove it with `strongroom node remove` first")]
+    #[error("node {node} is a voter or is being promoted: remove it with `strongroom node remove` \
+         first")]
     NodeVotes {
         /// The node.
         node: NodeId,
     },
     /// Another change of voters is not over.
     #[error(
-        "a change of voters is under way, and there is one at a time: wait until `strongroom node \
-         list` shows that it is over"
+        "another membership change is in progress: wait until `strongroom node list` shows that \
+         it has finished"
     )]
     ChangeUnderWay,
     /// More than one voter at once, or none left.
-    #[error("voters change by one node at a time, and one always stays")]
+    #[error("a membership change must add or remove exactly one voter, and cannot remove the last \
+         voter")]
     ChangeNotOneStep,
     /// There is nothing to seal or to end.
-    #[error("no such change of voters is under way: begin one first")]
+    #[error("no matching membership change is in progress: start one first")]
     NoChange,
     /// A snapshot that this fleet cannot take.
-    #[error("the snapshot cannot be restored: {problem}; {}", problem.remedy())]
+    #[error("cannot restore the snapshot: {problem}; {}", problem.remedy())]
     RestoreRefused {
         /// Why.
         problem: RestoreProblem,
     },
     /// Another snapshot is being restored.
     #[error(
-        "another snapshot is being restored ({restore}): let it end, or give it up with `strongroom \
-         snapshot restore --abandon`"
+        "another snapshot is being restored ({restore}): wait for it to finish, or cancel it with \
+         `strongroom snapshot restore --abandon`"
     )]
     RestoreUnderWay {
         /// Its name.
@@ -314,8 +321,8 @@ pub enum Refusal {
     },
     /// The fleet was restored since the agent's session began.
     #[error(
-        "the fleet was restored from a snapshot, and the sessions of cluster {cluster} ended with \
-         it: open a new one"
+        "the sessions of cluster {cluster} ended when the fleet was restored from a snapshot: \
+         open a new session"
     )]
     SessionEnded {
         /// Whose.
@@ -323,7 +330,7 @@ pub enum Refusal {
     },
     /// A forced recovery of a node that does not vote alone.
     #[error(
-        "node {node} is not the only voter, so nothing is recovered by force: remove nodes with \
+        "cannot force a recovery because node {node} is not the only voter: remove nodes with \
          `strongroom node remove`"
     )]
     NotTheOnlyVoter {
@@ -332,7 +339,8 @@ pub enum Refusal {
     },
     /// The address is taken.
     #[error(
-        "the address {address} already belongs to node {node}: choose another, or move that one first"
+        "the address {address} already belongs to node {node}: choose another address, or move \
+         that node first"
     )]
     NodeAddressTaken {
         /// The address.
@@ -342,8 +350,8 @@ pub enum Refusal {
     },
     /// Not every bundle is where they are to be.
     #[error(
-        "not every bundle is there yet, {missing} are not: wait, and look at `strongroom fleet \
-         bundles status`"
+        "the bundle migration is not finished ({missing} remaining): wait, and check `strongroom \
+         fleet bundles status`"
     )]
     HomeNotReady {
         /// How many.
@@ -351,34 +359,35 @@ pub enum Refusal {
     },
     /// The move that was meant is not the one under way.
     #[error(
-        "the bundles' home was changed meanwhile: look at `strongroom fleet bundles status` again"
+        "the bundle storage location was changed concurrently: check `strongroom fleet bundles \
+         status` again"
     )]
     HomeChanged,
     /// Nothing goes to a bucket.
-    #[error("bundles are kept on the coordinators' disks: send them there")]
+    #[error("bundles are stored on the coordinators' disks: upload them to a coordinator")]
     BundlesOnDisks,
     /// An object that nobody announced.
-    #[error("bundle {bundle} was not announced for the bucket by this upload: upload it again")]
+    #[error("this upload did not register bundle {bundle} for the bucket: upload it again")]
     ObjectUnknown {
         /// The bundle.
         bundle: BundleId,
     },
     /// A token that is used, over, or never was: nobody is told which.
-    #[error("the join token is not valid: make a new one with `strongroom node token`")]
+    #[error("the join token is not valid: create a new one with `strongroom node token`")]
     JoinTokenRefused,
     /// The fleet has another certificate authority.
-    #[error("the fleet has another certificate authority already: found a new fleet for a new one")]
+    #[error("the fleet already has a different CA: initialize a new fleet to use a new CA")]
     AuthorityExists,
     /// Certificates of this fleet come from elsewhere.
     #[error(
-        "the fleet has no certificate authority of its own: give coordinators their certificates by \
-         hand and admit them with `strongroom node add`"
+        "the fleet has no built-in CA: issue the coordinators' certificates manually, and add the \
+         coordinators with `strongroom node add`"
     )]
     AuthorityMissing,
     /// A coordinator with an older program could not apply it.
     #[error(
-        "this needs level {needed}, the fleet's is {active}: upgrade every coordinator, \
-         `strongroom status` shows who holds it back"
+        "this operation needs feature level {needed}, but the fleet is at level {active}: upgrade \
+         every coordinator; `strongroom status` shows which ones are outdated"
     )]
     LevelTooLow {
         /// What it needs.
@@ -388,8 +397,8 @@ pub enum Refusal {
     },
     /// Nothing ends by time.
     #[error(
-        "time is frozen since the clocks jumped: correct the clocks that are wrong, then \
-         `strongroom fleet confirm-time`"
+        "time is frozen because the clocks jumped: correct the clocks, then run `strongroom fleet \
+         confirm-time`"
     )]
     TimeFrozen,
     /// A command about keys.
@@ -399,58 +408,62 @@ pub enum Refusal {
         problem: KeysProblem,
     },
     /// The enrolment token is unknown, over, used up or withdrawn, which nobody is told apart.
-    #[error("the token is not valid: ask an admin for another one")]
+    #[error("the token is not valid: ask an admin for a new one")]
     EnrolTokenRefused,
     /// The cluster is known by another signing key.
     #[error(
-        "cluster {cluster} signs with another key: enrol with the directory that holds its keys, \
-         `strongroom key recover` brings them back"
+        "cluster {cluster} is registered with a different signing key: enroll with the directory \
+         that contains its keys, or recover them with `strongroom key recover`"
     )]
     SigningKeyDiffers {
         /// The cluster.
         cluster: ClusterId,
     },
     /// The certificate was revoked, or another one has taken its place.
-    #[error("the certificate was revoked or replaced: enrol again with a new token")]
+    #[error("the certificate was revoked or replaced: enroll again with a new token")]
     CertificateVoid,
     /// Nobody revokes what he acts with.
-    #[error("nobody revokes his own certificate: have another admin do it")]
+    #[error("you cannot revoke your own certificate: ask another admin")]
     OwnCertificate,
     /// Somebody of that name is enrolled.
-    #[error("{name} is enrolled already: say --again to replace what it has")]
+    #[error("{name} is already enrolled: pass --again to replace its certificate")]
     AlreadyEnrolled {
         /// The name.
         name: String,
     },
     /// Nobody of that name is enrolled.
-    #[error("nobody called {name} is enrolled: leave --again out, or correct the name")]
+    #[error("{name} is not enrolled: omit --again, or correct the name")]
     NotEnrolled {
         /// The name.
         name: String,
     },
     /// No agent waits under this id.
-    #[error("no agent waits as {cluster}: `strongroom cluster pending` lists those that do")]
+    #[error("no agent is waiting for approval as {cluster}: run `strongroom cluster pending` to list \
+         waiting agents")]
     NobodyWaits {
         /// The id.
         cluster: ClusterId,
     },
     /// No act of this number waits.
-    #[error("no act {act} waits: `strongroom pending list` shows those that do")]
+    #[error("pending change {act} does not exist: run `strongroom pending list` to list pending \
+         changes")]
     ActUnknown {
         /// Its number.
         act: LogIndex,
     },
     /// One admin alone cannot do this.
-    #[error("this takes an admin, and another one to approve it: have another admin do that")]
+    #[error("this change must be requested by one admin and approved by another: ask another admin")]
     SecondAdminNeeded,
     /// The act has to wait longer.
-    #[error("act {act} is not due: it needs another admin's approval, and then waits")]
+    #[error("pending change {act} is not due: it needs another admin's approval, and then its delay \
+         must pass")]
     ActNotDue {
         /// Its number.
         act: LogIndex,
     },
     /// Something that would go is in use.
-    #[error("act {act} waits, somebody reads what it would delete: it is tried again by itself")]
+    #[error("pending change {act} is blocked because a backup that it would delete is being read: it \
+         is retried automatically")]
     ActBlocked {
         /// Its number.
         act: LogIndex,
@@ -590,71 +603,71 @@ words! {
     /// Fields of commands that have a rule of their own.
     Field {
         /// Of a fleet.
-        FleetName = 1, "fleet's name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
+        FleetName = 1, "fleet name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
         /// Of a cluster.
-        ClusterName = 2, "cluster's name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
+        ClusterName = 2, "cluster name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
         /// Labels of a cluster.
-        Labels = 3, "set of labels", "use at most 32 labels with non-empty keys, 2048 bytes in all", InvalidArgument;
+        Labels = 3, "labels", "use at most 32 labels, with non-empty keys and 2048 bytes in total", InvalidArgument;
         /// UID of a namespace.
-        KubeSystemUid = 4, "kube-system uid", "use 1 to 64 letters, digits and hyphens", InvalidArgument;
+        KubeSystemUid = 4, "kube-system UID", "use 1 to 64 letters, digits and hyphens", InvalidArgument;
         /// Public key of a cluster or fleet.
-        PublicKey = 5, "public key", "it is all zeros: send the real one", InvalidArgument;
+        PublicKey = 5, "public key", "the key is all zeros; send a valid key", InvalidArgument;
         /// Time to live of a lease.
-        Ttl = 6, "lease's time to live", "use 1 ms to a day for an upload, to a week for a read", InvalidArgument;
+        Ttl = 6, "lease TTL", "use at least 1 ms, and at most one day for an upload or one week for a read", InvalidArgument;
         /// Number of a request in its session.
-        RequestNumber = 7, "request's number in its session", "count from 1", InvalidArgument;
+        RequestNumber = 7, "request number", "numbers start at 1", InvalidArgument;
         /// Number of a point.
-        Sequence = 8, "point's number", "count from 1", InvalidArgument;
+        Sequence = 8, "backup sequence number", "numbers start at 1", InvalidArgument;
         /// Proofs of a point.
-        Proofs = 9, "list of proofs", "name each source once, with 1 to 32 lower-case letters, digits and hyphens, and a reason of at most 200 bytes", InvalidArgument;
+        Proofs = 9, "list of source statuses", "list each source once, with a name of 1 to 32 lower-case letters, digits and hyphens, and a reason of at most 200 bytes", InvalidArgument;
         /// Holders of a bundle, or of several.
-        Holders = 10, "list of holders", "name a node or bundle once, as present or absent", InvalidArgument;
+        Holders = 10, "list of replicas", "list each node or bundle once, as either present or absent", InvalidArgument;
         /// Kind of a finding.
-        FindingKind = 11, "finding's kind", "use 1 to 64 lower-case letters, digits and hyphens", InvalidArgument;
+        FindingKind = 11, "finding kind", "use 1 to 64 lower-case letters, digits and hyphens", InvalidArgument;
         /// Subject of a finding.
-        FindingSubject = 12, "finding's subject", "use at most 256 bytes without control characters", InvalidArgument;
+        FindingSubject = 12, "finding subject", "use at most 256 bytes without control characters", InvalidArgument;
         /// Message or remedy of a finding.
-        FindingText = 13, "finding's text", "use 1 to 1024 bytes for message and remedy each", InvalidArgument;
+        FindingText = 13, "finding text", "use 1 to 1024 bytes each for the message and the remedy", InvalidArgument;
         /// Size of a bundle.
-        BundleSize = 14, "bundle's size", "send the length of the stored file", InvalidArgument;
+        BundleSize = 14, "bundle size", "send the length of the stored file", InvalidArgument;
         /// Of a coordinator.
-        NodeName = 15, "coordinator's name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
+        NodeName = 15, "coordinator name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
         /// Of a coordinator.
-        NodeAddress = 16, "coordinator's address", "write host:port, as others reach it", InvalidArgument;
+        NodeAddress = 16, "coordinator address", "use the HOST:PORT at which other hosts reach it", InvalidArgument;
         /// Of a restored state.
         RestoreSize = 24, "size of the restored state", "use 1 byte to 4 GiB", InvalidArgument;
         /// Of a restored state.
-        RestorePiece = 25, "piece of the restored state", "send pieces of 1 to 12288 bytes in order, and no more than announced", InvalidArgument;
+        RestorePiece = 25, "chunk of the restored state", "send chunks of 1 to 12288 bytes in order, up to the declared size", InvalidArgument;
         /// Record of a snapshot.
-        Snapshot = 32, "record of the snapshot", "name target, name and either a digest or a problem, within their lengths", InvalidArgument;
+        Snapshot = 32, "snapshot record", "set the target, the name and either a digest or an error, each within its length limit", InvalidArgument;
         /// Certificate or sealed key of the fleet's root.
-        Authority = 40, "fleet's certificate authority", "send the certificate and sealed key that `fleet init` made", InvalidArgument;
+        Authority = 40, "fleet CA", "send the certificate and encrypted key that `fleet init` created", InvalidArgument;
         /// Time to live of a join token.
-        JoinTtl = 41, "token's time to live", "use a second to a day", InvalidArgument;
+        JoinTtl = 41, "token TTL", "use a duration from one second to one day", InvalidArgument;
         /// Bytes of a bundle in a commit.
-        Carried = 70, "bundle that the commit carries", "send the file whose digest and length it names, carry all bundles of a point or none, and name no lease or holder beside it", InvalidArgument;
+        Carried = 70, "inline bundle", "the file must match its digest and length; send either all or none of a backup's bundles inline, without a lease or replicas", InvalidArgument;
         /// An act to record.
-        Act = 48, "act to be recorded", "name who did it, a word of lower-case letters and hyphens, and a code where it was refused", InvalidArgument;
+        Act = 48, "audit event", "set the actor, an action of lower-case letters and hyphens, and an error code if the request was refused", InvalidArgument;
         /// Which key an operator wants changed, or an agent changed.
-        KeyOrder = 59, "order for keys", "name the KEK or the data key, and no order that was never given", InvalidArgument;
+        KeyOrder = 59, "key rotation request", "select the cluster key or the data key, and refer only to requests that exist", InvalidArgument;
         /// Number of a share, of how many.
-        Share = 60, "share's number, threshold or total", "send what the share itself says", InvalidArgument;
+        Share = 60, "share number, threshold or total", "send the values that the share contains", InvalidArgument;
         /// Time to live of an enrolment token.
-        EnrolTtl = 49, "token's time to live", "use a second to 92 days", InvalidArgument;
+        EnrolTtl = 49, "token TTL", "use a duration from one second to 92 days", InvalidArgument;
         /// Of an operator.
-        OperatorName = 50, "operator's name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
+        OperatorName = 50, "user name", "use 1 to 63 lower-case letters, digits and hyphens", InvalidArgument;
         /// Agents that a token may enrol.
-        EnrolCount = 51, "number of agents the token is for", "use 1 to 10000, and 1 where it names one party", InvalidArgument;
+        EnrolCount = 51, "number of agents for the token", "use 1 to 10000, or 1 if the token is for a named cluster or user", InvalidArgument;
         /// How long acts wait that need a second admin.
-        ActDelay = 52, "wait of such acts", "use what it is to 92 days, or ask for a shorter one, of a day at least where the fleet asked for that", InvalidArgument;
+        ActDelay = 52, "delay for pending changes", "use a value between the current delay and 92 days, or request a shorter delay, which must be at least one day if the fleet enforces that minimum", InvalidArgument;
         /// When a hold ends.
-        HoldUntil = 110, "end of the hold", "use a moment in the next ten years", InvalidArgument;
+        HoldUntil = 110, "hold expiry", "use a time within the next ten years", InvalidArgument;
         /// The version number of an agent.
         AgentVersion = 123, "agent version", "use 1 to 64 printable ASCII characters", InvalidArgument;
         /// Policies of a fleet.
-        Policies = 120, "set of policies", "`strongroom policy check` says what is wrong with it", InvalidArgument;
+        Policies = 120, "set of policies", "run `strongroom policy check` for details", InvalidArgument;
         /// An act that is asked for by a command of its own.
-        RetentionAct = 121, "act", "policies and labels are set, and become an act where they have to", InvalidArgument;
+        RetentionAct = 121, "pending change", "set the policies or labels directly; a pending change is created if one is needed", InvalidArgument;
     }
     second rule: /** What a valid one looks like. */
 }
@@ -663,51 +676,51 @@ words! {
     /// Bounds on how much there may be.
     Limit {
         /// Upload leases of a cluster.
-        Uploads = 1, "the number of open uploads of the cluster", "end one, or wait until they expire", ResourceExhausted;
+        Uploads = 1, "the number of open uploads for the cluster", "finish one, or wait until they expire", ResourceExhausted;
         /// Read leases of a cluster.
-        Reads = 2, "the number of open reads of the cluster", "end one, or wait until they expire", ResourceExhausted;
+        Reads = 2, "the number of open reads for the cluster", "finish one, or wait until they expire", ResourceExhausted;
         /// Sessions.
         Sessions = 3, "the number of client sessions", "reuse sessions, or wait until some expire", ResourceExhausted;
         /// Config bundles that a point needs.
-        ConfigBundles = 4, "the number of config bundles the point needs", "repack with a full manifest", TooLarge;
+        ConfigBundles = 4, "the number of config bundles in the backup", "repack with a full manifest", TooLarge;
         /// Bundles added by a commit.
-        Added = 5, "the number of bundles the commit adds", "seal fewer, larger bundles", TooLarge;
+        Added = 5, "the number of bundles the commit adds", "use fewer, larger bundles", TooLarge;
         /// Bundles dropped by a commit.
-        Dropped = 6, "the number of bundles the commit drops", "drop the rest with the next point", TooLarge;
+        Dropped = 6, "the number of bundles the commit drops", "drop the rest with the next backup", TooLarge;
         /// Bytes of a commit.
         CommitBytes = 7, "the size of the commit in bytes", "drop fewer bundles at once", TooLarge;
         /// Sources of a point.
-        Proofs = 8, "the number of sources of the point", "use fewer sources", TooLarge;
+        Proofs = 8, "the number of sources in the backup", "use fewer sources", TooLarge;
         /// Holders named for a bundle.
-        Holders = 9, "the number of holders of a bundle", "name voters only", TooLarge;
+        Holders = 9, "the number of replicas of a bundle", "list only voters", TooLarge;
         /// Bundles in a report of holders.
         RecordedHolders = 10, "the number of bundles in one report", "send several reports", TooLarge;
         /// Leases or sessions in an expiry.
-        Expired = 11, "the number of ids in one expiry", "send several commands", TooLarge;
+        Expired = 11, "the number of IDs in one expiry command", "send several commands", TooLarge;
         /// Findings of one scope.
-        Findings = 12, "the number of findings of one scope", "clear some first", LimitReached;
+        Findings = 12, "the number of findings in one scope", "clear some first", LimitReached;
         /// Nodes of the fleet.
         Nodes = 13, "the number of coordinators", "remove one first", LimitReached;
         /// Coordinators that a restored snapshot names.
-        RestoreNodes = 22, "the number of coordinators in the snapshot", "nobody has so many: check the snapshot", TooLarge;
+        RestoreNodes = 22, "the number of coordinators in the snapshot", "check that the snapshot is valid", TooLarge;
         /// Voters.
-        Voters = 14, "the number of voters", "more of them make every write slower and little safer", LimitReached;
+        Voters = 14, "the number of voters", "more voters slow down every write and add little safety", LimitReached;
         /// Objects of one upload.
-        Objects = 23, "the number of objects the upload announces", "begin a new upload", TooLarge;
+        Objects = 23, "the number of objects in the upload", "start a new upload", TooLarge;
         /// Bytes of the bundles that a commit carries.
-        Carried = 70, "the size of the bundles the commit carries in bytes", "upload them first", TooLarge;
+        Carried = 70, "the size of the commit's inline bundles in bytes", "upload them first", TooLarge;
         /// Join tokens.
-        JoinTokens = 40, "the number of join tokens", "wait until some are over", LimitReached;
+        JoinTokens = 40, "the number of join tokens", "wait until some expire", LimitReached;
         /// Enrolment tokens.
-        EnrolTokens = 49, "the number of enrolment tokens", "wait until some are over", LimitReached;
+        EnrolTokens = 49, "the number of enrollment tokens", "wait until some expire", LimitReached;
         /// Agents that wait for approval.
-        Waiting = 50, "the number of agents that wait for approval", "approve or reject some first", LimitReached;
+        Waiting = 50, "the number of agents waiting for approval", "approve or reject some first", LimitReached;
         /// Acts that wait.
-        ActsWaiting = 51, "the number of acts that wait", "cancel some first", LimitReached;
+        ActsWaiting = 51, "the number of pending changes", "cancel some first", LimitReached;
         /// Runs of points in a removal.
-        Removed = 120, "the number of runs of points in one removal", "send several commands", TooLarge;
+        Removed = 120, "the number of backup ranges in one prune command", "send several commands", TooLarge;
         /// Points that are held.
-        Holds = 110, "the number of points that are held of this cluster", "hold fewer of them", LimitReached;
+        Holds = 110, "the number of held backups in this cluster", "hold fewer backups", LimitReached;
     }
     second remedy: /** What to do about it. */
 }
@@ -716,21 +729,21 @@ words! {
     /// Why a snapshot cannot be restored.
     RestoreProblem {
         /// The fleet has clusters.
-        NotEmpty = 1, "this fleet has clusters already, and nothing is ever overwritten", "restore into an empty fleet", Conflict;
+        NotEmpty = 1, "this fleet already has clusters, and a restore never overwrites them", "restore into an empty fleet", Conflict;
         /// Of another fleet.
-        OtherFleet = 2, "it is of another fleet, and what it holds is sealed for that one", "begin the coordinators with `strongroom fleet init --from-snapshot`", WrongFleet;
+        OtherFleet = 2, "it belongs to another fleet, and its contents are encrypted for that fleet", "initialize the coordinators with `strongroom fleet init --from-snapshot`", WrongFleet;
         /// The fleet has another name.
-        OtherName = 3, "its fleet has another name than this one", "check that it is the right snapshot, then say --force", WrongFleet;
+        OtherName = 3, "its fleet name differs from this fleet's", "check that it is the right snapshot, then pass --force", WrongFleet;
         /// Not all of it came.
-        Incomplete = 4, "not all of its state has arrived", "send the rest", InvalidArgument;
+        Incomplete = 4, "the upload of its state is incomplete", "send the remaining chunks", InvalidArgument;
         /// Its bytes are not those announced, or no state.
         Damaged = 5, "its state is damaged", "use another copy", Damaged;
         /// Of a newer program.
-        Newer = 6, "its state was written by a newer program", "upgrade the coordinators first", UnsupportedVersion;
+        Newer = 6, "its state was written by a newer version of strongroom", "upgrade the coordinators first", UnsupportedVersion;
         /// Sealed to another key.
-        OtherRecoveryKey = 7, "its fleet has another recovery key than this one", "begin the coordinators with the snapshot's recovery key", WrongFleet;
+        OtherRecoveryKey = 7, "its recovery key differs from this fleet's", "initialize the coordinators with the snapshot's recovery key", WrongFleet;
         /// Its agents and operators have certificates of another root.
-        OtherAuthority = 8, "its agents and operators trust another certificate authority than this fleet's", "begin the coordinators with `strongroom fleet init --from-snapshot`", WrongFleet;
+        OtherAuthority = 8, "its agents and users trust a different CA than this fleet's", "initialize the coordinators with `strongroom fleet init --from-snapshot`", WrongFleet;
     }
     second remedy: /** What to do about it. */
 }
@@ -739,31 +752,31 @@ words! {
     /// Why a command about keys was refused.
     KeysProblem {
         /// One at a time.
-        RotationUnderWay = 1, "the recovery key before this one is still in use", "finish that rotation first, `strongroom key status` shows what is left", Conflict;
+        RotationUnderWay = 1, "the previous recovery key is still in use", "finish that rotation first; `strongroom key status` shows what remains", Conflict;
         /// Anybody could offer a key.
-        NotSignedByFormer = 2, "the new recovery key is not signed by the fleet's", "rotate with the shares of the fleet's recovery key", BadSignature;
+        NotSignedByFormer = 2, "the new recovery key is not signed by the current one", "rotate with the shares of the fleet's current recovery key", BadSignature;
         /// Somebody reads one of the points.
-        WrapsInUse = 3, "a restore or an export reads a point with these wraps", "try again when it has ended", Busy;
+        WrapsInUse = 3, "a restore or an export is reading a backup that uses these wrapped keys", "try again when it has finished", Busy;
         /// No such key bundle.
-        WrapsUnknown = 4, "no point of the cluster has this key bundle", "ask again which are left", InvalidArgument;
+        WrapsUnknown = 4, "no backup of the cluster uses this key bundle", "list the remaining key bundles again", InvalidArgument;
         /// Not everything is renewed.
-        WrapsLeft = 5, "key bundles are still sealed to the recovery key before", "renew them first, `strongroom key status` shows whose", Conflict;
+        WrapsLeft = 5, "some key bundles are still encrypted with the previous recovery key", "re-encrypt them first; `strongroom key status` shows the affected clusters", Conflict;
         /// Another lineage was begun meanwhile.
-        LineageNotNext = 6, "the lineage is not the next one", "open a new session and look where the cluster stands", StaleHead;
+        LineageNotNext = 6, "the key lineage is out of sequence", "open a new session to get the cluster's current lineage", StaleHead;
         /// The agent does not hold the key.
         LineageNotSigned = 7, "the lineage is not signed by its key", "sign it with the key that it names", BadSignature;
         /// Not the key that waits.
-        OtherSigningKey = 8, "the cluster signs with another key than the one named", "compare the fingerprint with what the agent prints", WrongKey;
+        OtherSigningKey = 8, "the cluster's signing key does not match the given key", "compare the fingerprint with the output of `strongroom agent keys`", WrongKey;
         /// Of another recovery key.
-        OtherRecoveryKey = 9, "the share is of another recovery key than the fleet's", "give a share and the recovery.pub of the fleet's key", WrongKey;
+        OtherRecoveryKey = 9, "the share does not belong to the fleet's recovery key", "pass a share and the recovery.pub of the fleet's recovery key", WrongKey;
         /// More than anybody needs.
-        TooMany = 10, "there are too many of these already", "nobody has so many: look into it", LimitReached;
+        TooMany = 10, "the limit on key records has been reached", "this does not happen in normal use, so check the audit log for the cause", LimitReached;
         /// One at a time.
-        AuthorityOverlaps = 110, "the certificate authority before this one still counts", "end it first, `strongroom fleet authority status` shows who still needs it", Conflict;
+        AuthorityOverlaps = 110, "the previous CA is still trusted", "finish that rotation first; `strongroom fleet authority status` shows who still depends on it", Conflict;
         /// They would not reach each other.
-        CoordinatorsLeft = 111, "a coordinator has no certificate of the new authority yet", "wait until it has, or remove the node if it is gone", Conflict;
+        CoordinatorsLeft = 111, "a coordinator has no certificate from the new CA yet", "wait until it has one, or remove the node if it is permanently down", Conflict;
         /// They would be let in no more.
-        PartiesLeft = 112, "agents or operators have no certificate of the new authority yet", "look at `strongroom fleet authority status`; those that are left behind need a new token", Conflict;
+        PartiesLeft = 112, "some agents or users have no certificate from the new CA yet", "check `strongroom fleet authority status`; any that have not migrated will need a new token", Conflict;
     }
     second remedy: /** What to do about it. */
 }
@@ -772,13 +785,13 @@ words! {
     /// Why a header cannot be accepted at all.
     HeaderProblem {
         /// It cannot be read.
-        Malformed = 1, "it cannot be read, seal the bundle anew", "malformed", Damaged;
+        Malformed = 1, "it cannot be parsed; create the bundle again", "malformed", Damaged;
         /// It is newer than the coordinators.
-        Unsupported = 2, "its format or suite is newer than these coordinators, upgrade them first", "unsupported", UnsupportedVersion;
+        Unsupported = 2, "its format or cipher suite is newer than these coordinators support; upgrade them first", "unsupported", UnsupportedVersion;
         /// The signature does not fit.
-        BadSignature = 3, "its signature does not fit, sign it with the cluster's signing key", "bad_signature", BadSignature;
+        BadSignature = 3, "its signature is invalid; sign it with the cluster's signing key", "bad_signature", BadSignature;
         /// Somebody else signed.
-        WrongSigner = 4, "it is signed by another key than the cluster's registered one", "wrong_signer", BadSignature;
+        WrongSigner = 4, "it is not signed by the cluster's registered signing key", "wrong_signer", BadSignature;
     }
     second as_str: /** The word for programs. */
 }
@@ -812,11 +825,11 @@ words! {
         /// The manifest.
         Manifest = 1, "manifest", "it must be a manifest added by this commit", InvalidArgument;
         /// The full manifest under a delta.
-        Base = 2, "base manifest", "it must be a full manifest of this cluster that the point needs", InvalidArgument;
+        Base = 2, "base manifest", "it must be a full manifest of this cluster that the backup references", InvalidArgument;
         /// The key bundle.
         KeyBundle = 3, "key bundle", "it must be a key bundle of this cluster", KeyBundleIncomplete;
         /// The wraps.
-        Wraps = 4, "wraps", "they must be wraps of the point's key bundle", KeyBundleIncomplete;
+        Wraps = 4, "wrapped keys", "they must be the wrapped keys of the backup's key bundle", KeyBundleIncomplete;
     }
     second rule: /** What a bundle in this role must be. */
 }

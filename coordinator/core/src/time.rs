@@ -102,7 +102,7 @@ impl Jump {
         let by = format!("{}h {:02}m {:02}s", seconds / 3600, seconds / 60 % 60, seconds % 60);
         let way = if self.by_ms < 0 { "back" } else { "ahead" };
         let against = if self.elapsed_known {
-            "against elapsed time"
+            "relative to elapsed time"
         } else {
             "since the last log entry, while every coordinator was stopped"
         };
@@ -110,8 +110,8 @@ impl Jump {
         let whose =
             if nodes.is_empty() { String::new() } else { format!(" (nodes {})", nodes.join(", ")) };
         format!(
-            "the voters' clocks jumped {by} {way} {against}{whose}; retention and the end of \
-             holds and leases are frozen"
+            "the voters' clocks jumped {by} {way} {against}{whose}; pruning and the expiry of \
+             holds and leases are paused"
         )
     }
 }

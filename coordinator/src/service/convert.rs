@@ -10,6 +10,7 @@ use proto_types::{
     BundleId, ClusterId, Code, LeaseId, LogTime, NodeId, Sequence, SessionId, Severity,
 };
 
+use super::stored_text;
 use crate::keeper::Look;
 
 pub(super) fn invalid(what: impl Into<String>) -> ApiError {
@@ -73,7 +74,7 @@ pub(super) fn is_revoked(state: &State, row: &Cluster) -> bool {
 fn proof(row: &Proof) -> v1::SourceProof {
     let (state, reason) = match &row.state {
         ProofState::Proved => (v1::ProofState::Proved, String::new()),
-        ProofState::Unproved { reason } => (v1::ProofState::Unproved, reason.clone()),
+        ProofState::Unproved { reason } => (v1::ProofState::Unproved, stored_text::reason(reason)),
         ProofState::Failed { reason } => (v1::ProofState::Failed, reason.clone()),
     };
     v1::SourceProof { source: row.source.clone(), state: state.into(), reason }
@@ -198,22 +199,11 @@ pub(super) fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>
         severity: v1::Severity::from(row.severity).into(),
         since_ms: row.since.as_millis(),
         last_seen_ms: row.last_seen.as_millis(),
-        message: with_date(key, &row.message).unwrap_or_else(|| row.message.clone()),
-        remedy: row.remedy.clone(),
+        message: stored_text::finding(&key.kind, &row.message),
+        remedy: stored_text::finding(&key.kind, &row.remedy),
         cluster_name,
         held_points: numbers(&row.held),
     }
-}
-
-/// The words of `restored` with the snapshot's time as people read it. In the state they stay as they are: every
-/// version has to make the same ones of the same log entry (invariant R1).
-fn with_date(key: &FindingKey, message: &str) -> Option<String> {
-    let is_it =
-        key.scope == Scope::Fleet && key.kind == coordinator_core::finding_kinds::RESTORED.name;
-    let (before, rest) = message.split_once("log time ").filter(|_| is_it)?;
-    let (millis, after) = rest.split_once(" ms")?;
-    let at = jiff::Timestamp::from_millisecond(millis.parse().ok()?).ok()?;
-    Some(format!("{before}{at:.0}{after}"))
 }
 
 /// The scope that a message's ids name.

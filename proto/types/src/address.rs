@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
 
 /// Text that is no address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no host:port{why}: write HOST:PORT, as in 10.0.0.1:7401 or [::1]:7401")]
+#[error("{text:?} is not a valid address{why}: use HOST:PORT, such as 10.0.0.1:7401 or [::1]:7401")]
 pub struct AddressError {
     text: String,
     why: &'static str,
@@ -18,7 +18,7 @@ pub struct AddressError {
 pub fn split_address(text: &str) -> Result<(&str, u16), AddressError> {
     let refused = |why| AddressError { text: text.to_owned(), why };
     if text.contains("://") {
-        return Err(refused(", because it names a protocol"));
+        return Err(refused(", because it includes a URL scheme"));
     }
     if text.parse::<Ipv6Addr>().is_ok() {
         return Err(refused(", because its port is missing"));
@@ -27,7 +27,7 @@ pub fn split_address(text: &str) -> Result<(&str, u16), AddressError> {
         text.rsplit_once(':').ok_or_else(|| refused(", because its port is missing"))?;
     let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
     let port = port.parse().ok().filter(|_| is_number);
-    let port = port.ok_or_else(|| refused(", because its port is no number up to 65535"))?;
+    let port = port.ok_or_else(|| refused(", because its port is not a number up to 65535"))?;
     let is_name = |c: char| c.is_alphanumeric() || matches!(c, '-' | '.' | '_');
     let is_host = match host.starts_with('[') {
         true => text.parse::<SocketAddrV6>().is_ok(),
@@ -44,7 +44,7 @@ pub fn check_address(text: &str) -> Result<(), AddressError> {
     match split_address(text)? {
         (_, 0) => Err(AddressError {
             text: text.to_owned(),
-            why: ", because nobody can connect to port 0",
+            why: ", because clients cannot connect to port 0",
         }),
         _ => Ok(()),
     }
@@ -59,7 +59,7 @@ pub fn check_advertised(text: &str) -> Result<(), AddressError> {
     let (host, _) = split_address(text)?;
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(ip) if ip.is_unspecified() => {
-            let why = ", because others cannot connect to every address at once";
+            let why = ", because clients cannot connect to a wildcard address";
             Err(AddressError { text: text.to_owned(), why })
         }
         _ => Ok(()),

@@ -56,142 +56,156 @@ macro_rules! codes {
 // 5 not found, 6 damaged or not proved, 7 wrong key, 8 conflict at the target, 9 out of resources.
 // A comment is the meaning that people read.
 codes! {
-    /// A bug, or a state nobody foresaw.
+    /// An unexpected internal error occurred.
     Internal = "INTERNAL", retry false, exit 1,
-        "this should not happen; please report it with the log of the program";
-    /// The request or a command line argument makes no sense.
+        "this is a bug; please report it and include the log";
+    /// The request or a command-line argument is invalid.
     InvalidArgument = "INVALID_ARGUMENT", retry false, exit 2,
-        "correct what the sentence names; `--help` behind the verb says what it takes";
-    /// A config file is wrong.
+        "correct the argument named in the error; run the command with `--help` for usage";
+    /// A config file is invalid.
     InvalidConfig = "INVALID_CONFIG", retry false, exit 2,
-        "correct the key that the sentence names; docs/configuration.md has all of them";
-    /// A file or directory of this machine could not be read or written.
+        "correct the config key named in the error; see docs/configuration.md";
+    /// A local file or directory could not be read or written.
     LocalIo = "LOCAL_IO", retry false, exit 1,
-        "see that the path is there (`ls -ld PATH`), that this user may use it, and that its disk works";
-    /// Who was asked does not answer: no coordinator, a fleet without a leader, an agent that does not
-    /// run, or the API server of a cluster.
+        "check that the path exists (`ls -ld PATH`), that this user has permission to access it, \
+         and that the disk is healthy";
+    /// A coordinator, an agent or a cluster's API server is unreachable, or the coordinators have
+    /// no leader.
     Unavailable = "UNAVAILABLE", retry true, exit 3,
-        "check with `strongroom status` that a majority of the coordinators runs; what was sealed before can be \
-         restored from an exported file with `restore --from`";
-    /// The answer did not come in time. It may or may not have happened.
+        "check with `strongroom status` that a quorum of coordinators is running; without one, \
+         you can restore an export with `restore --from`";
+    /// The request timed out. It may or may not have taken effect.
     DeadlineExceeded = "DEADLINE_EXCEEDED", retry true, exit 3,
-        "it may or may not have happened: look with `strongroom status`, then try again";
-    /// Somebody else works on the same thing.
+        "the request may or may not have taken effect: check with `strongroom status`, then try \
+         again";
+    /// Another operation is using the same resource.
     Busy = "BUSY", retry true, exit 3,
-        "try again when the other work is done";
-    /// The address is taken by another program.
+        "try again when the other operation has finished";
+    /// Another process is already listening on the address.
     AddressInUse = "ADDRESS_IN_USE", retry false, exit 3,
-        "`ss -ltnp` shows which one: end it, or write another address into the config";
-    /// No certificate, or one that counts no more: it has ended, or was revoked or replaced.
+        "find the process with `ss -ltnp` and stop it, or configure another address";
+    /// The certificate is missing, has expired, or was revoked or replaced.
     Unauthenticated = "UNAUTHENTICATED", retry false, exit 4,
-        "compare the clocks of both hosts (`date`); if they are right, an admin lets in anew: `strongroom cluster enroll \
-         NAME --again` an agent, `strongroom operator add NAME --again` an operator; a coordinator by `strongroom fleet \
-         renew` on its host";
-    /// The certificate, token or account does not allow this.
+        "compare the clocks of both hosts (`date`); if they are correct, have an admin run \
+         `strongroom cluster enroll NAME --again` for an agent or `strongroom operator add NAME \
+         --again` for a user; for a coordinator, run `strongroom fleet renew` on its host";
+    /// The certificate, token or account lacks the required permission.
     PermissionDenied = "PERMISSION_DENIED", retry false, exit 4,
-        "have somebody do it who has the role (`strongroom operator list`); where a token was refused, ask an admin for \
-         another one";
-    /// The other side belongs to another fleet.
+        "ask a user who has the required role (`strongroom operator list`); if a token was \
+         rejected, ask an admin for a new one";
+    /// The peer belongs to another fleet.
     WrongFleet = "WRONG_FLEET", retry false, exit 4,
-        "see which hosts `coordinators` names in operator.toml or agent.toml";
+        "check the `coordinators` addresses in operator.toml or agent.toml";
     /// A newer agent of the same cluster is active.
     StaleEpoch = "STALE_EPOCH", retry false, exit 4,
-        "stop the older agent; only the newest one of a cluster may commit";
-    /// The point does not follow the newest one of its cluster.
+        "stop the older agent; only a cluster's newest agent can commit backups";
+    /// The new backup is not based on the cluster's newest backup.
     StaleHead = "STALE_HEAD", retry false, exit 4,
-        "nothing: an agent asks where the fleet stands, and goes on from there";
-    /// What was reserved for a reader or an upload has ended.
+        "no action is needed: the agent fetches the newest backup and continues from there";
+    /// The lease for a read or an upload has expired.
     LeaseGone = "LEASE_GONE", retry false, exit 4,
-        "begin the restore or export again; an agent begins its upload anew by itself";
-    /// A request was repeated so late that its first answer is forgotten.
+        "start the restore or export again; an agent restarts its upload automatically";
+    /// A request was retried after its original result had expired.
     SessionExpired = "SESSION_EXPIRED", retry false, exit 4,
-        "look whether it was done, then give the command again";
-    /// A watch is to go on from a place in the log of which the coordinator has no updates any more.
+        "check whether the request took effect, and run the command again if it did not";
+    /// A watch cannot resume, because the coordinator no longer has the updates from that log
+    /// position.
     UpdatesGone = "UPDATES_GONE", retry false, exit 4,
-        "only programs that watch are told: they list anew, and watch from there: docs/grpc.md";
-    /// The point lacks a key that its data is sealed under, so nobody could open it.
+        "list the resources again, and restart the watch from that position; see docs/grpc.md";
+    /// The backup lacks a key that its data is encrypted with, so it could not be decrypted.
     KeyBundleIncomplete = "KEY_BUNDLE_INCOMPLETE", retry false, exit 4,
-        "seal everything anew: `strongroom backup now --full` on the agent's host";
-    /// Data that the point needs is not on a majority of the coordinators yet.
+        "take a full backup: run `strongroom backup now --full` on the agent's host";
+    /// Data that the backup needs is not yet stored on a quorum of coordinators.
     BundleNotDurable = "BUNDLE_NOT_DURABLE", retry true, exit 4,
-        "see with `strongroom node list` that a majority runs and has room; agents try again by themselves";
-    /// A coordinator still runs an older program, and this needs all of them to know it.
+        "check with `strongroom node list` that a quorum of coordinators is running and has free \
+         space; agents retry automatically";
+    /// The operation needs a higher feature level, but a coordinator still runs an older version.
     LevelTooLow = "LEVEL_TOO_LOW", retry false, exit 4,
-        "upgrade every coordinator; `strongroom status` shows who holds it back: docs/operations/upgrade.md";
-    /// The clocks jumped, and what ends by time waits until an admin confirms it.
+        "upgrade every coordinator; `strongroom status` shows which ones are outdated; see \
+         docs/operations/upgrade.md";
+    /// The clocks jumped, so expiry is paused until an admin confirms the time.
     TimeFrozen = "TIME_FROZEN", retry false, exit 4,
-        "correct the clocks that are wrong, then `strongroom fleet confirm-time`";
-    /// The bytes are not those that were announced: they were changed on their way or on a disk.
+        "correct the clocks, then run `strongroom fleet confirm-time`";
+    /// The data does not match its checksum: it was changed in transit or on disk.
     DigestMismatch = "DIGEST_MISMATCH", retry false, exit 6,
-        "try again; where it stays, `strongroom node scrub` finds damaged copies and repairs them from the other \
-         coordinators";
-    /// The request is larger than the limit.
+        "try again; if the error persists, run `strongroom node scrub` to repair damaged copies \
+         from the other coordinators";
+    /// The request exceeds the size limit.
     TooLarge = "TOO_LARGE", retry false, exit 4,
-        "send or choose less at once; the sentence names the limit";
-    /// There is already something of that name.
+        "send or select less data at once; the error states the limit";
+    /// A resource or file with that name already exists.
     AlreadyExists = "ALREADY_EXISTS", retry false, exit 4,
-        "choose another name, or move the old thing away yourself; enrolling takes `--again`";
-    /// There is no such cluster.
+        "choose another name, or move the existing one out of the way; to enroll again, pass \
+         `--again`";
+    /// The cluster does not exist.
     ClusterNotFound = "CLUSTER_NOT_FOUND", retry false, exit 5,
-        "`strongroom cluster list` prints the clusters there are";
-    /// There is no such recovery point.
+        "run `strongroom cluster list` to list the clusters";
+    /// The backup does not exist.
     PointNotFound = "POINT_NOT_FOUND", retry false, exit 5,
-        "`strongroom backup list` prints the recovery points there are";
-    /// No good copy of some backed-up data was found.
+        "run `strongroom backup list` to list the backups";
+    /// No intact copy of a bundle was found.
     BundleNotFound = "BUNDLE_NOT_FOUND", retry true, exit 5,
-        "start the coordinators that are down (`strongroom node list`); if it stays, restore another point, or an \
-         exported file with `restore --from`";
-    /// Nothing matches the patterns, or has that name.
+        "start the coordinators that are down (`strongroom node list`); if the error persists, \
+         restore another backup, or restore an export with `restore --from`";
+    /// Nothing matches the given name or patterns.
     NothingMatches = "NOTHING_MATCHES", retry false, exit 5,
-        "`strongroom backup show POINT --kek FILE` prints what a point has, and `list` of a group of verbs all else";
-    /// Stored bytes are not what they should be.
+        "run `strongroom backup show BACKUP --kek FILE` to list a backup's contents, or the \
+         matching `list` command for other resources";
+    /// Stored data failed an integrity check.
     Damaged = "DAMAGED", retry false, exit 6,
-        "`strongroom node scrub` finds damaged copies and repairs them from the other coordinators; of a file of yours \
-         take another copy";
-    /// The format or protocol is newer than this program.
+        "run `strongroom node scrub` to repair damaged copies from the other coordinators; if a \
+         local file is damaged, use another copy";
+    /// The format or protocol is newer than this version of strongroom supports.
     UnsupportedVersion = "UNSUPPORTED_VERSION", retry false, exit 6,
-        "use a newer strongroom; `strongroom node list --output json` says which `version` the coordinators run";
-    /// A signature is missing, or of another key than the cluster's.
+        "use a newer strongroom; `strongroom node list --output json` shows each coordinator's \
+         `version`";
+    /// A signature is missing or was not made with the cluster's signing key.
     BadSignature = "BAD_SIGNATURE", retry false, exit 6,
-        "do not trust it: ask another coordinator; where the cluster got new keys, compare with what `strongroom agent \
-         keys` prints on it";
-    /// The thing belongs to another cluster.
+        "do not trust this data, and try another coordinator; if the cluster has new keys, \
+         compare them with the output of `strongroom agent keys` on the cluster";
+    /// The data belongs to another cluster.
     WrongCluster = "WRONG_CLUSTER", retry false, exit 6,
-        "compare the names; a restore into another Kubernetes cluster takes `--into-cluster NAME`";
-    /// Something older was offered as the newest.
+        "check the cluster name; to restore into another Kubernetes cluster, pass `--into-cluster \
+         NAME`";
+    /// An older backup or state was returned as the newest.
     Rollback = "ROLLBACK", retry false, exit 6,
-        "do not trust the answer: a coordinator may be serving old data; ask the others, or restore an exact --point";
-    /// What was restored is not as in the point.
+        "do not trust the response: a coordinator may be serving old data; try the other \
+         coordinators, or restore a specific backup with --point";
+    /// The restored data differs from the backup.
     NotEqual = "NOT_EQUAL", retry false, exit 6,
-        "see who else writes to what the answer names, then start the restore again";
-    /// Some of it was done, and some could not be.
+        "check whether another process is writing to the listed items, then run the restore again";
+    /// The operation only partly succeeded.
     Partial = "PARTIAL", retry false, exit 6,
-        "the answer says what is missing; after a backup `skipped.txt` in the agent's state_dir does";
-    /// The key is not the one that this was sealed to.
+        "the output lists what is missing; after a backup, see `skipped.txt` in the agent's \
+         state_dir";
+    /// The data was encrypted with a different key.
     WrongKey = "WRONG_KEY", retry false, exit 7,
-        "give the key that was in use when the point was sealed, or shares of the fleet's recovery key with --share or \
-         --shares";
-    /// There is no key where one is needed, or there are too few shares.
+        "pass the key that was in use when the backup was taken, or pass shares of the fleet's \
+         recovery key with --share or --shares";
+    /// A required key is missing, or too few shares were provided.
     KeyMissing = "KEY_MISSING", retry false, exit 7,
-        "give `--kek` the kek.key of the cluster's agent, or `--share` once for each share of the recovery key";
-    /// The key file does not hold a whole key.
+        "pass the cluster key (the agent's kek.key) with `--kek`, or pass `--share` once for each \
+         share of the recovery key";
+    /// The key file is truncated.
     KeyTooShort = "KEY_TOO_SHORT", retry false, exit 7,
-        "take another copy of the key; this one was cut short";
-    /// Something is in the way: at the target of a restore, or a change that is not over.
+        "this key file is truncated; use another copy";
+    /// The operation conflicts with existing data at the restore target, or with a change in
+    /// progress.
     Conflict = "CONFLICT", retry false, exit 8,
-        "look at what the sentence names; for a restore `--on-conflict` says what happens to what is there";
-    /// A point's data cannot come in its commit now: agents upload it before.
+        "resolve the conflict named in the error; for a restore, `--on-conflict` controls how \
+         existing data is handled";
+    /// A backup's data cannot be sent inline with its commit now, and must be uploaded first.
     UploadFirst = "UPLOAD_FIRST", retry false, exit 8,
-        "nothing: only agents are told, and they go on by themselves";
-    /// A disk is full, or has only its reserve left.
+        "no action is needed: only agents receive this error, and they handle it automatically";
+    /// A disk is full, or has only its reserved space left.
     NoSpace = "NO_SPACE", retry true, exit 9,
-        "free space or enlarge the disk; bundles are taken again by themselves";
-    /// Too much is done at the same time.
+        "free up space or enlarge the disk; uploads resume automatically";
+    /// Too many operations are running at the same time.
     ResourceExhausted = "RESOURCE_EXHAUSTED", retry true, exit 9,
-        "try again when the other work is done";
-    /// A limit is reached that time does not lift.
+        "try again when other operations have finished";
+    /// A limit was reached, and retrying will not help.
     LimitReached = "LIMIT_REACHED", retry false, exit 9,
-        "raise the limit that the sentence names, or have less of what it counts";
+        "raise the limit named in the error, or reduce usage";
 }
 
 impl fmt::Display for Code {

@@ -171,7 +171,7 @@ pub struct ClearHeader {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
     /// The file is shorter than its own header says, or than any bundle.
-    #[error("the bundle is cut short: {have} bytes where at least {need} are needed")]
+    #[error("the bundle is truncated: found {have} bytes, but at least {need} are needed")]
     Truncated {
         /// Bytes that are there.
         have: u64,
@@ -179,14 +179,15 @@ pub enum HeaderError {
         need: u64,
     },
     /// The first or last bytes are not a bundle's.
-    #[error("this is no strongroom bundle: the {place} bytes are wrong")]
+    #[error("not a strongroom bundle: the {place} bytes are wrong")]
     NotABundle {
         /// "first" or "last".
         place: &'static str,
     },
     /// Written by a newer program.
     #[error(
-        "bundle format version {found} is newer than this program reads ({}): use a newer strongroom",
+        "bundle format version {found} is newer than this build supports ({}): use a newer \
+         strongroom",
         BundleFormat::NEWEST.number()
     )]
     UnsupportedVersion {
@@ -194,7 +195,7 @@ pub enum HeaderError {
         found: u16,
     },
     /// A suite this program does not know.
-    #[error("cryptographic suite {found} is unknown to this program: use a newer strongroom")]
+    #[error("unsupported cipher suite {found}: use a newer strongroom")]
     UnsupportedSuite {
         /// The suite found.
         found: u16,
@@ -206,7 +207,7 @@ pub enum HeaderError {
         field: &'static str,
     },
     /// The signature does not fit header and signer.
-    #[error("the bundle's signature does not fit its header")]
+    #[error("the bundle's signature does not match its header")]
     BadSignature,
     /// Signed, but by somebody else.
     #[error("the bundle is signed by {found}, not by the cluster's key {expected}")]
@@ -217,7 +218,7 @@ pub enum HeaderError {
         expected: KeyFingerprint,
     },
     /// The body is not the one the header was signed for.
-    #[error("the bundle's bytes are not those that were signed")]
+    #[error("the bundle's contents do not match the signed checksum")]
     BodyMismatch,
 }
 

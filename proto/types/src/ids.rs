@@ -156,27 +156,27 @@ macro_rules! number_id {
 
 bytes_id!(
     /// One coordinator cluster and all workload clusters it protects.
-    FleetId, 16, "fleet id", "32 hexadecimal digits"
+    FleetId, 16, "fleet ID", "32 hexadecimal digits"
 );
 bytes_id!(
     /// A workload cluster, assigned by the fleet at registration.
-    ClusterId, 16, "cluster id", "32 hexadecimal digits"
+    ClusterId, 16, "cluster ID", "32 hexadecimal digits"
 );
 bytes_id!(
     /// An upload or read lease.
-    LeaseId, 16, "lease id", "32 hexadecimal digits"
+    LeaseId, 16, "lease ID", "32 hexadecimal digits"
 );
 bytes_id!(
     /// A client's session, under which its writes are numbered.
-    SessionId, 16, "session id", "32 hexadecimal digits"
+    SessionId, 16, "session ID", "32 hexadecimal digits"
 );
 bytes_id!(
     /// A data encryption key's public name.
-    DekId, 16, "DEK id", "32 hexadecimal digits"
+    DekId, 16, "data key ID", "32 hexadecimal digits"
 );
 bytes_id!(
     /// SHA-256 of a bundle file's bytes: its name everywhere.
-    BundleId, 32, "bundle id", "64 hexadecimal digits"
+    BundleId, 32, "bundle ID", "64 hexadecimal digits"
 );
 bytes_id!(
     /// SHA-256 of a public key: what people compare.
@@ -219,7 +219,7 @@ impl BundleId {
 
 number_id!(
     /// A coordinator. Never reused, not even after removal.
-    NodeId, u64, "node id"
+    NodeId, u64, "node ID"
 );
 number_id!(
     /// Fences agents of one cluster: of two, only the larger may commit.

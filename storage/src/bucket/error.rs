@@ -11,8 +11,8 @@ use super::open::Scheme;
 const REASON_BYTES_MAX: usize = 400;
 
 /// What a service needs to hear that meets a directory which is read-only.
-pub const READ_ONLY_ADVICE: &str = "under systemd the service writes only where its unit allows it: \
-     name the directory as ReadWritePaths= in a drop-in (`systemctl edit strongroom-coordinator`)";
+pub const READ_ONLY_ADVICE: &str = "under systemd, add the directory to ReadWritePaths= in a drop-in (`systemctl edit \
+     strongroom-coordinator`)";
 
 /// Words by which stores refuse the credentials themselves, whatever is asked with them.
 const STRANGER: [&str; 5] = [
@@ -169,11 +169,11 @@ fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option
     let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
     if has(&STRANGER) {
         return Some(
-            "the store does not take the credentials: they are wrong, or have ended".into(),
+            "the object store rejected the credentials: they are wrong or have expired".into(),
         );
     }
     if has(&["RequestTimeTooSkewed"]) {
-        return Some("this machine's clock is too far from the store's: set it".into());
+        return Some("this machine's clock differs too much from the object store's: correct the clock".into());
     }
     if has(&["must be made to API port"]) {
         return Some("`endpoint` has the port of the web console: use the S3 API port".into());
@@ -188,20 +188,21 @@ fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option
         return Some(advice.into());
     }
     if action == Action::List && has(&["404 Not Found"]) {
-        let advice = "the store has no bucket at this address: remove any path, such as the \
-                      bucket's name, from `endpoint`";
+        let advice = "there is no bucket at this address: remove any path, such as the bucket's name, from \
+             `endpoint`";
         return Some(advice.into());
     }
     if has(&["403 Forbidden", "AccessDenied"]) {
-        return action.right(scheme).map(|right| format!("the account needs {right} there"));
+        return action.right(scheme).map(|right| format!("the account needs {right} on this bucket"));
     }
     if scheme == Scheme::S3 && action == Action::Write && has(&["Content-MD5"]) {
-        let advice = "Object Lock wants a checksum with every write: leave \
-                      AWS_REQUEST_CHECKSUM_CALCULATION out of the credentials";
+        let advice = "Object Lock requires a checksum with every write: remove \
+             AWS_REQUEST_CHECKSUM_CALCULATION from the credentials";
         return Some(advice.into());
     }
     knows_no_checksum(error).then(|| {
-        "the store knows no checksums: say AWS_REQUEST_CHECKSUM_CALCULATION=when_required".into()
+        "the object store does not support checksums: set \
+         AWS_REQUEST_CHECKSUM_CALCULATION=when_required".into()
     })
 }
 

@@ -77,8 +77,8 @@ pub(super) enum Scheme {
 pub(super) fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
     let form = || {
         wrong(format!(
-            "url: {url:?} is none of s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
-             az://CONTAINER/PREFIX and file:///DIRECTORY; write it as one of them"
+            "url: {url:?} is not supported; use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
+             az://CONTAINER/PREFIX or file:///DIRECTORY"
         ))
     };
     let (scheme, rest) = url.split_once("://").ok_or_else(form)?;
@@ -90,7 +90,7 @@ pub(super) fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
         _ => return Err(form()),
     };
     if rest.contains(['?', '#', '@']) || rest.chars().any(char::is_control) {
-        return Err(wrong("url: it holds one of ? # @; credentials and options go elsewhere"));
+        return Err(wrong("url: must not contain ?, # or @; set credentials and options separately"));
     }
     if scheme == Scheme::File {
         return if rest.starts_with('/') { Ok((scheme, "", rest)) } else { Err(form()) };
@@ -107,19 +107,19 @@ impl BucketSettings {
     pub fn check(&self) -> Result<(), SettingsError> {
         let (scheme, _, prefix) = parts(&self.url)?;
         if scheme != Scheme::File {
-            Path::parse(prefix).map_err(|error| wrong(format!("url: its prefix: {error}")))?;
+            Path::parse(prefix).map_err(|error| wrong(format!("url: invalid prefix: {error}")))?;
         }
         if let Some(endpoint) = &self.endpoint {
             let is_http = endpoint.starts_with("http://");
             if !is_http && !endpoint.starts_with("https://") {
                 return Err(wrong(format!(
-                    "endpoint: {endpoint:?} is no URL; write it as https://HOST:PORT"
+                    "endpoint: {endpoint:?} is not a URL; use https://HOST:PORT"
                 )));
             }
             if is_http && !self.allow_http {
                 return Err(wrong(
-                    "endpoint: it is http://, where anybody on the way can change what is read; \
-                     use https://, or say allow_http = true",
+                    "endpoint: http:// does not protect data from tampering in transit; use \
+                     https://, or set allow_http = true",
                 ));
             }
         }
@@ -147,8 +147,8 @@ fn unusable(error: object_store::Error) -> SettingsError {
     let reason = reason(&error);
     if reason.contains("No CA certificates") {
         return wrong(format!(
-            "ca: this system has no root certificates: install the package ca-certificates, or name \
-             the store's as `ca` ({reason})"
+            "ca: this system has no root certificates: install the ca-certificates package, or \
+             set `ca` to the object store's CA ({reason})"
         ));
     }
     wrong(format!("credentials: {reason}"))

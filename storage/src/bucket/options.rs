@@ -39,7 +39,7 @@ impl BucketSettings {
                 Some((name, read_value(value.trim())?))
             });
             let (name, value) = parts.ok_or_else(|| {
-                wrong(format!("credentials: line {} is not NAME=VALUE; write it so", at + 1))
+                wrong(format!("credentials: line {} is not in the form NAME=VALUE", at + 1))
             })?;
             options.insert(name.to_owned(), value.to_owned());
         }
@@ -47,8 +47,8 @@ impl BucketSettings {
             return Ok(options);
         }
         Err(wrong(format!(
-            "credentials: no store knows any of its names ({}); write them as AWS_ACCESS_KEY_ID, \
-             GOOGLE_SERVICE_ACCOUNT or AZURE_STORAGE_ACCOUNT_KEY",
+            "credentials: none of the variables is recognized ({}); use names such as \
+             AWS_ACCESS_KEY_ID, GOOGLE_SERVICE_ACCOUNT or AZURE_STORAGE_ACCOUNT_KEY",
             shown(options.keys())
         )))
     }
@@ -96,7 +96,7 @@ impl BucketSettings {
             None | Some("when_supported") => Ok(!is_named),
             Some("when_required") => Ok(false),
             Some(_) => Err(wrong(format!(
-                "credentials: {CHECKSUMS} is neither when_supported nor when_required"
+                "credentials: {CHECKSUMS} must be when_supported or when_required"
             ))),
         }
     }
@@ -126,9 +126,9 @@ impl BucketSettings {
             return Ok(());
         }
         Err(wrong(format!(
-            "credentials: not understood for {}: {names}; the rest names no account, so that the \
-             machine's own would be used. Write {example}, or take out what is not understood if the \
-             machine's account is meant",
+            "credentials: unrecognized variables for {}: {names}; the remaining ones specify no \
+             account, so this machine's default credentials would be used. Set {example}, or \
+             remove the unrecognized variables to use the default credentials",
             self.url
         )))
     }
@@ -226,7 +226,7 @@ fn shown<'a>(names: impl Iterator<Item = &'a String>) -> String {
         };
         let is_name =
             name.contains('_') && (is_of(u8::is_ascii_uppercase) || is_of(u8::is_ascii_lowercase));
-        if is_name { name.as_str() } else { "a line that has no name" }
+        if is_name { name.as_str() } else { "a line without a name" }
     });
     shown.collect::<Vec<_>>().join(", ")
 }
@@ -236,7 +236,7 @@ fn passed_over(bucket: &str, names: &str) {
         event = "bucket_options_passed_over",
         bucket,
         names,
-        "options are not understood"
+        "ignoring unrecognized options"
     );
 }
 

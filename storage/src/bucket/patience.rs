@@ -62,7 +62,7 @@ impl Patient {
                 return Ok(Some(HttpResponse::from_parts(head, bytes.into())));
             };
             if bytes.len() + piece.len() > ANSWER_BYTES_MAX {
-                let error = io::Error::other("the answer is far longer than what was asked for");
+                let error = io::Error::other("the response is much longer than requested");
                 return Err(HttpError::new(HttpErrorKind::Unknown, error));
             }
             bytes.extend_from_slice(&piece);
@@ -86,10 +86,10 @@ impl HttpService for Patient {
             match timeout(patience * WHOLE, self.ask(request.clone(), patience)).await {
                 Ok(Ok(Some(answer))) => return Ok(answer),
                 Ok(Err(error)) => return Err(broken(error)),
-                Ok(Ok(None)) | Err(_) => tracing::debug!(?patience, "the store is silent"),
+                Ok(Ok(None)) | Err(_) => tracing::debug!(?patience, "object store request timed out"),
             }
         }
-        let text = format!("the store was silent each of {} times", TRIES.len());
+        let text = format!("the object store timed out on all {} attempts", TRIES.len());
         // Of a kind that the library does not try again.
         Err(HttpError::new(HttpErrorKind::Unknown, io::Error::new(io::ErrorKind::TimedOut, text)))
     }

@@ -33,7 +33,7 @@ impl Bucket {
 
     fn too_long(&self, name: &str, bytes: u64) -> BucketError {
         let text = format!(
-            "it may have {}, and an object has {} at most",
+            "it may be as large as {}, but the maximum object size is {}",
             ByteCount::new(bytes),
             ByteCount::new(self.limits.object_bytes_max)
         );
@@ -95,7 +95,7 @@ impl Bucket {
             writer.finish()?;
         }
         if self.digest(to)?.0 != *expected {
-            let text = "it is read back as something else".to_owned();
+            let text = "the data read back differs from the data written".to_owned();
             return Err(self.failed(Action::Write, to, Cause::Own(Code::Unavailable, text)));
         }
         Ok(*expected)
@@ -118,7 +118,8 @@ impl MultipartUpload for Parts {
 
     async fn abort(&mut self) -> object_store::Result<()> {
         if let Err(error) = self.0.abort().await {
-            tracing::debug!(%error, "parts of an upload stay until the store forgets them");
+            tracing::debug!(%error, "cannot abort the multipart upload; its parts remain until the object store \
+                 expires them");
         }
         Ok(())
     }
@@ -150,7 +151,7 @@ impl ObjectWriter {
         let Some(upload) = &mut self.upload else { return Ok(()) };
         self.bytes += bytes.len() as u64;
         let cause = if self.bytes.div_ceil(self.part_bytes as u64) > self.bucket.limits.parts_max {
-            let text = "it is longer than was announced, and than its parts can hold".to_owned();
+            let text = "it exceeds its declared size and the capacity of the multipart upload".to_owned();
             Cause::Own(Code::ResourceExhausted, text)
         } else {
             // The parts are tasks of the runtime.
@@ -197,7 +198,7 @@ impl ObjectWriter {
 impl Write for ObjectWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.upload.is_none() {
-            return Err(io::Error::other("the upload was given up after an error"));
+            return Err(io::Error::other("the upload was aborted after an error"));
         }
         self.put(bytes).map_err(io::Error::other)?;
         Ok(bytes.len())

@@ -148,7 +148,7 @@ impl FileBundleStore {
 
     /// Notes a name that is about to change.
     fn note(&self, doubt: Doubt, path: &Path) -> Result<u64, BundleError> {
-        self.pending.add(doubt, path).map_err(failed("note", path))
+        self.pending.add(doubt, path).map_err(failed("record a pending write to", path))
     }
 
     fn partial_path(&self, id: &BundleId) -> PathBuf {
@@ -168,7 +168,7 @@ impl FileBundleStore {
     fn note_removal(&self, path: &Path) -> Result<Option<u64>, BundleError> {
         match self.pending.add(Doubt::Name, path) {
             Err(error) if disk::is_no_space(&error) => Ok(None),
-            noted => noted.map(Some).map_err(failed("note", path)),
+            noted => noted.map(Some).map_err(failed("record a pending write to", path)),
         }
     }
 
@@ -248,12 +248,12 @@ impl FileBundleStore {
         }
         if dirs.is_failed {
             let source = io::Error::other(
-                "an earlier sync of the bundle directories failed, and what it lost is not written \
-                 again by another: mend the disk, then start this coordinator again",
+                "an earlier fsync of the bundle directories failed, and retrying cannot recover \
+                 the lost writes: repair the disk, then restart this coordinator",
             );
             return Err(BundleError::Io { action: "sync", path: dir.to_owned(), source });
         }
-        let is_new = !self.disk.exists(dir).map_err(failed("look for", dir))?;
+        let is_new = !self.disk.exists(dir).map_err(failed("check for", dir))?;
         let change = if is_new { self.note(Doubt::Name, dir)? } else { 0 };
         self.disk.create_dir_all(dir).map_err(failed("create", dir))?;
         if let Err(error) = self.sync_dir(parent) {
@@ -263,7 +263,7 @@ impl FileBundleStore {
             // What the kernel forgot no later sync writes, and the next process would take the name for
             // durable: it is to make it anew.
             if is_new && let Err(error) = self.disk.remove_dir(dir) {
-                tracing::warn!(%error, dir = %dir.display(), "could not take back an unsynced name");
+                tracing::warn!(%error, dir = %dir.display(), "could not roll back an unsynced directory entry");
             }
             return Err(error);
         }
@@ -415,7 +415,7 @@ impl BundleStore for FileBundleStore {
         upload.file.leave_cache();
         // A bad copy that was put aside has been replaced; what cannot be removed does no harm.
         if let Err(error) = disk::remove_if_exists(&*self.disk, &self.quarantine_path(id)) {
-            tracing::warn!(%error, bundle = %id, "could not remove a replaced bad copy");
+            tracing::warn!(%error, bundle = %id, "could not remove a damaged copy after replacing it");
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use super::{Disk, DiskFile, DiskLock, Entry, RealDisk};
 pub struct ReadOnlyDisk;
 
 fn refused() -> io::Error {
-    io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "this directory is only read")
+    io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "this directory is opened read-only")
 }
 
 impl Disk for ReadOnlyDisk {

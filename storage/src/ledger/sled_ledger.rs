@@ -58,7 +58,7 @@ impl SledLedger {
             let path = path.clone();
             move |source| LedgerError::Io { action, path, source }
         };
-        let is_there = path.try_exists().map_err(io("look for"))?;
+        let is_there = path.try_exists().map_err(io("check for"))?;
         match Self::try_open(home, &path) {
             Ok(ledger) => {
                 let opened = if is_there { LedgerOpened::Found } else { LedgerOpened::Created };

@@ -77,7 +77,7 @@ impl Marker {
         }
         match newest {
             Some((counter, mark)) => Ok(Self { file, path, counter, mark }),
-            None => Err(LogError::Damaged { path, offset: 0, what: "neither slot is whole" }),
+            None => Err(LogError::Damaged { path, offset: 0, what: "both slots are damaged" }),
         }
     }
 

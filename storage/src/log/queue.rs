@@ -104,7 +104,7 @@ impl LogHandle {
                 let for_thread = Arc::clone(&shared);
                 spawn
                     .spawn("log-writer", Box::new(move || run(for_thread, writer)))
-                    .map_err(LogError::io("start the writer of", &dir))?;
+                    .map_err(LogError::io("start the writer for", &dir))?;
             }
         }
         Ok((Self { guard: Arc::new(Guard { shared }) }, recovered))
@@ -427,7 +427,7 @@ impl Drop for Stopping {
         let Some(shared) = self.shared.take() else { return };
         let mut queue = lock(&shared.queue);
         if std::thread::panicking() && queue.poisoned.is_none() {
-            queue.poisoned = Some("the writer's thread panicked".to_owned());
+            queue.poisoned = Some("the writer thread panicked".to_owned());
         }
         queue.is_stopped = true;
         queue.settle.clear();

@@ -220,7 +220,7 @@ impl Found {
         if self.cut_bytes > 0 {
             tracing::warn!(
                 file = %path.display(), offset = self.end, bytes = self.cut_bytes,
-                "cut off the torn tail of the log: a write that nobody was told of"
+                "truncated an incomplete, unacknowledged write at the end of the log"
             );
         }
         // A file that ends here may have been cut by a process whose sync then failed.
@@ -279,18 +279,18 @@ impl Scan<'_> {
         let damaged = |what| LogError::Damaged { path: path.clone(), offset: at, what };
         let end = Position { segment: self.number, offset: at };
         if !self.is_last && !is_sealed {
-            return Err(damaged("the segment ends before its seal, and another follows it"));
+            return Err(damaged("the segment has no end marker, but another segment follows it"));
         }
         if end < mark.durable && mark.durable.segment == self.number {
-            return Err(damaged("the marker says that the log was durable beyond this"));
+            return Err(damaged("the marker file shows that data beyond this offset was durable"));
         }
         let later = frame::durable_according_to_later_frames(&bytes, self.number, at);
         if later.is_some_and(|durable| durable > end) {
-            return Err(damaged("a later frame says that the log was durable beyond this"));
+            return Err(damaged("a later frame shows that data beyond this offset was durable"));
         }
         let garbage = rest_of(&bytes, at).iter().rposition(|b| *b != 0).map_or(0, |i| i as u64 + 1);
         if is_sealed && garbage > 0 {
-            return Err(damaged("bytes follow the segment's seal"));
+            return Err(damaged("data follows the segment's end marker"));
         }
         let is_at_end_of_file = at == length;
         let trusted = match self.number.cmp(&mark.durable.segment) {
@@ -330,7 +330,7 @@ fn replay(
             if let Some(last) = recovered.entries.back()
                 && index != last.index + 1
             {
-                return Err("an entry does not follow the one before it");
+                return Err("an entry is out of sequence");
             }
             recovered.entries.push_back(RecoveredEntry { index, payload: payload(), location });
         }

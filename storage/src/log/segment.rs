@@ -64,14 +64,14 @@ pub(super) fn check_header(
     let bytes: &[u8; HEADER_BYTES as usize] = bytes
         .get(..HEADER_BYTES as usize)
         .and_then(|b| b.try_into().ok())
-        .ok_or_else(|| damaged("the file ends within its header"))?;
+        .ok_or_else(|| damaged("the header is truncated"))?;
     if bytes[..8] != MAGIC {
-        return Err(damaged("the header does not begin as one"));
+        return Err(damaged("the header has the wrong magic bytes"));
     }
     let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
     let checksum = u32::from_le_bytes(bytes[60..].try_into().expect("four bytes"));
     if checksum != crc32c::crc32c(&bytes[..60]) {
-        return Err(damaged("the header's checksum does not fit"));
+        return Err(damaged("the header's checksum does not match"));
     }
     if bytes[8] != LOG_VERSION {
         return Err(LogError::UnsupportedVersion { path: path.to_owned(), found: bytes[8] });
@@ -199,7 +199,7 @@ pub(super) fn read_payload(
         None => Err(LogError::Damaged {
             path,
             offset: location.offset,
-            what: "a record's checksum does not fit",
+            what: "a record's checksum does not match",
         }),
     }
 }

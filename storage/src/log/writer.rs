@@ -298,7 +298,7 @@ impl Writer {
             Driver::Inline => task(),
             Driver::Thread(spawn) => {
                 if let Err(error) = spawn.spawn("log-prepare", Box::new(task)) {
-                    tracing::warn!(%error, "no thread to prepare the next segment of the log");
+                    tracing::warn!(%error, "could not start a thread to prepare the next log segment");
                     *lock(&self.preparation) = Preparation::Failed;
                 }
             }

@@ -66,12 +66,12 @@ pub(super) fn verify(
     };
     let length = file.len().map_err(SnapshotError::io("measure", path))?;
     if length < (HEADER_FIXED_BYTES + CHECKSUM_BYTES + TRAILER_BYTES) as u64 {
-        return Err(damaged("it is shorter than any snapshot"));
+        return Err(damaged("it is too short"));
     }
     let mut fixed = [0; HEADER_FIXED_BYTES];
     read(0, &mut fixed)?;
     if fixed[..8] != HEADER_MAGIC {
-        return Err(damaged("it does not begin as a snapshot"));
+        return Err(damaged("it has the wrong magic bytes"));
     }
     let meta_bytes = u32::from_le_bytes(fixed[12..16].try_into().expect("four bytes")) as usize;
     let content_at = (HEADER_FIXED_BYTES + meta_bytes + CHECKSUM_BYTES) as u64;
@@ -83,7 +83,7 @@ pub(super) fn verify(
     let (meta, checksum) = rest.split_at(meta_bytes);
     let checksum = u32::from_le_bytes(checksum.try_into().expect("four bytes"));
     if checksum != crc32c::crc32c_append(crc32c::crc32c(&fixed), meta) {
-        return Err(damaged("its header's checksum does not fit"));
+        return Err(damaged("its header's checksum does not match"));
     }
     // Only now is the version to be believed; every version keeps this checksum in its place.
     let version = u16::from_le_bytes([fixed[8], fixed[9]]);
@@ -110,7 +110,7 @@ pub(super) fn verify(
         digest_of(file, content_at, content_bytes).map_err(SnapshotError::io("read", path))?;
     // One comparison covers length, digest, checksum and magic.
     if found != trailer(content_bytes, digest) {
-        return Err(damaged("length or SHA-256 of its content do not fit its trailer"));
+        return Err(damaged("the length or SHA-256 of its content does not match its trailer"));
     }
     Ok(Parsed { meta, content_at, content_bytes, digest })
 }

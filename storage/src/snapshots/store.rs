@@ -62,7 +62,7 @@ impl SnapshotStore {
         log: LogBounds,
     ) -> Result<(Self, Vec<DamagedSnapshot>), SnapshotError> {
         let dir = home.snapshots_dir();
-        let exists = home.disk().exists(&dir).map_err(SnapshotError::io("look for", &dir))?;
+        let exists = home.disk().exists(&dir).map_err(SnapshotError::io("check for", &dir))?;
         if !exists {
             // Made together with the directory; whoever removed it removed the state.
             return Err(SnapshotError::Unrecoverable { path: dir, source: None });
@@ -299,7 +299,7 @@ fn already_aside(disk: &dyn Disk, dir: &Path) -> Result<Vec<DamagedSnapshot>, Sn
         .filter(|path| path.as_os_str().as_encoded_bytes().ends_with(DAMAGED_SUFFIX.as_bytes()));
     Ok(aside
         .map(|path| {
-            let what = "found at an earlier start";
+            let what = "detected during an earlier startup";
             let error = Arc::new(SnapshotError::Damaged { path: path.clone(), what });
             DamagedSnapshot { path, error }
         })

@@ -33,10 +33,10 @@ impl std::fmt::Debug for AuditHead {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
     /// No segment, or cut short.
-    #[error("it is no whole segment of an audit log")]
+    #[error("it is not a complete audit log segment")]
     Form,
     /// Of another fleet.
-    #[error("it is of fleet {found}")]
+    #[error("it belongs to fleet {found}")]
     OtherFleet {
         /// Which.
         found: FleetId,
@@ -48,7 +48,7 @@ pub enum ChainError {
         number: u64,
     },
     /// An entry has another number than its place.
-    #[error("entry {found} stands where entry {number} belongs")]
+    #[error("found entry {found} where entry {number} was expected")]
     Number {
         /// The number that belongs there.
         number: u64,
@@ -56,7 +56,7 @@ pub enum ChainError {
         found: u64,
     },
     /// The hashes do not lead to where they must.
-    #[error("its entries do not lead to the hash of entry {number}: one of them was changed")]
+    #[error("the hash chain does not match at entry {number}: an entry was modified")]
     Hash {
         /// The last entry's number.
         number: u64,

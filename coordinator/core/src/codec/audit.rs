@@ -270,7 +270,7 @@ pub(super) fn check_log(log: &AuditLog) -> Result<(), DecodeError> {
         at.follow(encoded).map_err(|_| At(WHAT, "entry").invalid())?;
     }
     if at != log.head || (at.number == 0 && !log.pending.is_empty()) {
-        let what = "the audit log's entries do not lead to its head";
+        let what = "the audit log's hash chain does not match its head";
         return Err(DecodeError::Contradiction { what });
     }
     Ok(())

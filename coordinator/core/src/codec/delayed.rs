@@ -10,7 +10,7 @@ use super::retention::{WirePolicies, get_policies, put_policies};
 use super::wire::{At, WireId, id, present};
 use crate::delayed::{ActDelay, DecideAct, DelayedAct, DelayedRow, RequestAct, SetActDelay};
 
-const WHAT: &str = "act that waits";
+const WHAT: &str = "pending change";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireAct {

@@ -325,7 +325,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             let (id, mut lease) = rows::get_upload(row)?;
             if lease.parent.get() != 0 {
                 let parent = state.point(&lease.cluster, lease.parent);
-                let parent = parent.ok_or_else(|| contradiction("an upload without its parent"))?;
+                let parent = parent.ok_or_else(|| contradiction("an upload has no parent backup"))?;
                 lease.pinned = parent.needs.clone();
             }
             once(&mut state.uploads, id, lease)?;
@@ -333,7 +333,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
         Row::Read(row) => {
             let (id, mut lease) = rows::get_read(row)?;
             let point = state.point(&lease.cluster, lease.sequence);
-            let point = point.ok_or_else(|| contradiction("a read without its point"))?;
+            let point = point.ok_or_else(|| contradiction("a read lease has no backup"))?;
             lease.pinned = point.needs.clone();
             once(&mut state.reads, id, lease)?;
         }
@@ -351,33 +351,33 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
         }
         Row::Change(row) => {
             if state.change.replace(Arc::new(rows::get_change(&row)?)).is_some() {
-                return Err(contradiction("two changes of voters"));
+                return Err(contradiction("duplicate membership change"));
             }
         }
         Row::Restore(row) => {
             if state.restore.replace(rows::get_restore(&row)?).is_some() {
-                return Err(contradiction("two restores"));
+                return Err(contradiction("duplicate restore"));
             }
         }
         Row::RestorePiece(bytes) => {
             let restore = state.restore.as_mut();
-            let restore = restore.ok_or_else(|| contradiction("a piece without its restore"))?;
+            let restore = restore.ok_or_else(|| contradiction("a restore chunk has no restore"))?;
             restore.received += bytes.len() as u64;
             if bytes.is_empty() || restore.received > restore.state_bytes {
-                return Err(contradiction("pieces of a restore that do not fit"));
+                return Err(contradiction("the chunks of a restore do not match"));
             }
             restore.pieces.push_back(bytes.into());
         }
         Row::Recovery(row) => {
             let recovery = rows::get_recovery(&row)?;
             if recovery.number != state.recoveries.len() as u64 + 1 {
-                return Err(contradiction("forced recoveries do not count from 1"));
+                return Err(contradiction("forced recoveries are not numbered from 1"));
             }
             state.recoveries.insert(recovery.number, Arc::new(recovery));
         }
         Row::Home(row) => {
             if state.home != Home::default() {
-                return Err(contradiction("two homes of the bundles"));
+                return Err(contradiction("duplicate bundle storage location"));
             }
             state.home = bucket::get_home_row(&row)?;
         }
@@ -385,7 +385,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             let (key, object) = bucket::get_object(&row)?;
             let lease = object.lease.map(|lease| state.upload(&lease).map(|row| row.index));
             if lease.is_some_and(|index| index != Some(key.0)) {
-                return Err(contradiction("an object without its upload"));
+                return Err(contradiction("an object has no upload"));
             }
             once(&mut state.objects, key, object)?;
         }
@@ -395,17 +395,17 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             match (&state.last_snapshot, &state.last_good_snapshot) {
                 (None, _) => state.last_snapshot = Some(row),
                 (Some(_), None) if row.is_good() => state.last_good_snapshot = Some(row),
-                (Some(_), _) => return Err(contradiction("a snapshot too many")),
+                (Some(_), _) => return Err(contradiction("too many snapshots")),
             }
         }
         Row::ManualSnapshot(row) => {
             if state.manual_snapshot.replace(bucket::get_manual_snapshot(row)).is_some() {
-                return Err(contradiction("two manual snapshots"));
+                return Err(contradiction("duplicate manual snapshot"));
             }
         }
         Row::Authority(row) => {
             if state.authority.replace(Arc::new(joining::get_authority(row))).is_some() {
-                return Err(contradiction("two certificate authorities"));
+                return Err(contradiction("duplicate CA"));
             }
         }
         Row::JoinToken(row) => {
@@ -414,7 +414,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
         }
         Row::AuditLog(row) => {
             if state.audit != AuditLog::default() {
-                return Err(contradiction("two audit logs"));
+                return Err(contradiction("duplicate audit log"));
             }
             state.audit = audit::get_log(&row)?;
         }
@@ -437,7 +437,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
         }
         Row::ActDelay(row) => {
             if state.act_delay != ActDelay::default() {
-                return Err(contradiction("two delays of acts"));
+                return Err(contradiction("duplicate delay for pending changes"));
             }
             state.act_delay = delayed::get_delay(row);
         }
@@ -447,7 +447,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
         }
         Row::FormerKey(row) => {
             if state.keys.former.last().is_some_and(|before| !before.finished) {
-                return Err(contradiction("two rotations of the recovery key"));
+                return Err(contradiction("duplicate recovery key rotation"));
             }
             state.keys.former.push_back(Arc::new(keys::get_former(row)?));
         }
@@ -466,7 +466,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
         Row::Hold(row) => {
             let ((cluster, sequence), hold) = erasure::get_hold_row(row)?;
             if state.point(&cluster, sequence).is_none() {
-                return Err(contradiction("a hold without its point"));
+                return Err(contradiction("a hold has no backup"));
             }
             once(&mut state.holds, (cluster, sequence), hold)?;
         }
@@ -476,7 +476,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
         }
         Row::FormerAuthority(row) => {
             if state.authority.is_none() || state.authority_overlaps() {
-                return Err(contradiction("an authority before none, or two that overlap"));
+                return Err(contradiction("a former CA has no successor, or two former CAs are still trusted"));
             }
             state.succession.former.push_back(Arc::new(succession::get_former(row)));
         }
@@ -484,17 +484,17 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             let party = succession::get_moved(row)?;
             let is_new = state.succession.moved.insert(party).is_none();
             if !is_new || !state.authority_overlaps() {
-                return Err(contradiction("a party that moved without need"));
+                return Err(contradiction("a certificate is marked as migrated without a CA rotation"));
             }
         }
         Row::Retention(row) => {
             if state.retention != Retention::default() || state.level < RETENTION_LEVEL {
-                return Err(contradiction("policies twice, or below their level"));
+                return Err(contradiction("policies are duplicated or need a higher feature level"));
             }
             state.retention = retention::get_row(&row)?;
         }
         // `read` takes these itself.
-        Row::Point(_) | Row::End(_) => return Err(contradiction("a row after the last")),
+        Row::Point(_) | Row::End(_) => return Err(contradiction("unexpected row after the last row")),
     }
     Ok(())
 }
@@ -510,7 +510,7 @@ fn once<K: Ord + Clone, V: Clone>(
 ) -> Result<(), DecodeError> {
     match map.insert(key, value) {
         None => Ok(()),
-        Some(_) => Err(contradiction("a row is there twice")),
+        Some(_) => Err(contradiction("duplicate row")),
     }
 }
 
@@ -519,7 +519,7 @@ fn check_heads(state: &State) -> Result<(), DecodeError> {
         let newest = state.newest_point(&cluster.id).map(|point| (point.sequence, point.manifest));
         let head = cluster.head.manifest.map(|manifest| (cluster.head.sequence, manifest));
         if newest != head {
-            return Err(contradiction("a cluster's head is not its newest point"));
+            return Err(contradiction("a cluster's head is not its newest backup"));
         }
     }
     Ok(())

@@ -45,9 +45,9 @@ struct Speaker<'a> {
 impl Speaker<'_> {
     fn why(&self, point: &PointRow, reason: Reason<'_>) -> String {
         match reason {
-            Reason::Newest => "the newest point".to_owned(),
-            Reason::LastProved(source) => format!("last proved of {source}"),
-            Reason::LastWhole => "last with every source proved".to_owned(),
+            Reason::Newest => "newest backup".to_owned(),
+            Reason::LastProved(source) => format!("last complete backup of {source}"),
+            Reason::LastWhole => "last backup with every source complete".to_owned(),
             Reason::Rule(Rule::Last) => format!("one of the last {}", self.keep.get(Rule::Last)),
             Reason::Rule(Rule::Within) => {
                 format!("within {} of the newest", Rule::Within.show(self.keep.get(Rule::Within)))
@@ -55,27 +55,27 @@ impl Speaker<'_> {
             Reason::Rule(rule) => {
                 let period = self.period(rule, point.committed);
                 match Grade::of(&point.proofs) {
-                    Grade::Proved => format!("newest proved of {period}"),
+                    Grade::Proved => format!("newest complete backup of {period}"),
                     Grade::Unproved | Grade::Failed => {
-                        format!("best of {period}, where none is proved")
+                        format!("best backup of {period}, which has no complete backup")
                     }
                 }
             }
-            Reason::Oldest(rule) => format!("the oldest, while {} has places left", rule.as_str()),
+            Reason::Oldest(rule) => format!("oldest backup, kept while {} has unused slots", rule.as_str()),
             Reason::Held(until) => {
                 format!("held until {}", self.time(until, "%Y-%m-%d %H:%M"))
             }
             Reason::Finding(kind) => format!("held while the finding {kind} is open"),
             Reason::BeforeShrinking => "the largest backup before the cluster shrank".to_owned(),
             Reason::Read(purpose) => format!("being read: {}", purpose.as_str()),
-            Reason::StandsIn => "stands in for a point that lacks bundles".to_owned(),
+            Reason::StandsIn => "replaces a backup that has missing bundles".to_owned(),
             Reason::Awaited => {
-                "a change that waits, or was withdrawn lately, would keep it".to_owned()
+                "a pending or recently withdrawn change would keep it".to_owned()
             }
-            Reason::NoPolicy => "no policy names the cluster".to_owned(),
-            Reason::Unrenewed => "held by its agent, which has been silent since".to_owned(),
-            Reason::NoneWhole => "every point of the cluster lacks bundles".to_owned(),
-            Reason::Restored => "the finding `restored` stands".to_owned(),
+            Reason::NoPolicy => "no policy matches the cluster".to_owned(),
+            Reason::Unrenewed => "held by its agent, which has not reported since".to_owned(),
+            Reason::NoneWhole => "every backup of the cluster has missing bundles".to_owned(),
+            Reason::Restored => "the finding `restored` is open".to_owned(),
             Reason::Frozen => "time is frozen".to_owned(),
         }
     }
@@ -85,7 +85,7 @@ impl Speaker<'_> {
             Some((rule, self.chosen.get(&(rule, self.zone.period(rule, point.committed)))?))
         });
         let Some((rule, rival)) = rival else {
-            return format!("older than any rule reaches ({})", self.keep);
+            return format!("too old for every rule ({})", self.keep);
         };
         let (form, period) = match rule {
             Rule::Last | Rule::Within | Rule::Hourly => ("%H:%M", "in the same hour"),
@@ -96,10 +96,10 @@ impl Speaker<'_> {
         };
         let better = match Grade::of(&rival.proofs) {
             _ if rival.sequence > point.sequence => "is newer",
-            Grade::Proved => "is proved",
+            Grade::Proved => "is complete",
             Grade::Unproved | Grade::Failed => "has no failed source",
         };
-        format!("{} (point {}) {better} {period}", self.time(rival.committed, form), rival.sequence)
+        format!("{} (backup {}) {better} {period}", self.time(rival.committed, form), rival.sequence)
     }
 
     fn period(&self, rule: Rule, time: LogTime) -> String {

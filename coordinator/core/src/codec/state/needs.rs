@@ -71,7 +71,7 @@ impl NeedsReader {
     ) -> Result<PointRow, DecodeError> {
         if state.level < crate::RETENTION_LEVEL {
             if !bytes.is_empty() {
-                return Err(contradiction("a point stands alone below its level"));
+                return Err(contradiction("a standalone backup needs a higher feature level"));
             }
             return from_parent(state, point);
         }
@@ -80,7 +80,7 @@ impl NeedsReader {
         }
         if bytes != self.bytes {
             let places = places(bytes, self.table.len())
-                .ok_or_else(|| contradiction("a point needs a bundle that is not there"))?;
+                .ok_or_else(|| contradiction("a backup needs a missing bundle"))?;
             for gone in self.places.iter().filter(|place| places.binary_search(place).is_err()) {
                 self.last.remove(&self.table[*gone].0);
             }
@@ -101,7 +101,7 @@ impl NeedsReader {
         if state.level < crate::RETENTION_LEVEL || counted.eq(self.table.iter().copied()) {
             return Ok(());
         }
-        Err(contradiction("a bundle is needed by other points than its row counts"))
+        Err(contradiction("a bundle's reference count does not match the backups that need it"))
     }
 }
 
@@ -128,14 +128,14 @@ fn with_roles(point: PointRow) -> Result<PointRow, DecodeError> {
     if roles(&point).iter().flatten().all(|bundle| point.needs.contains(bundle)) {
         return Ok(point);
     }
-    Err(contradiction("a point lacks its manifest, base, key bundle or wraps"))
+    Err(contradiction("a backup lacks its manifest, base manifest, key bundle or wrapped keys"))
 }
 
 /// What its parent needs, less the dropped, with the added.
 fn from_parent(state: &State, mut point: PointRow) -> Result<PointRow, DecodeError> {
     if point.parent.get() != 0 {
         let parent = state.point(&point.cluster, point.parent);
-        let parent = parent.ok_or_else(|| contradiction("a point without its parent"))?;
+        let parent = parent.ok_or_else(|| contradiction("a backup has no parent"))?;
         point.needs = parent.needs.clone();
         // Most say that nothing changed.
         if point.dropped.is_empty() && point.added.is_empty() && roles(&point) == roles(parent) {
@@ -144,12 +144,12 @@ fn from_parent(state: &State, mut point: PointRow) -> Result<PointRow, DecodeErr
     }
     for bundle in &point.dropped {
         if point.needs.remove(bundle).is_none() {
-            return Err(contradiction("a point drops what its parent does not need"));
+            return Err(contradiction("a backup drops a bundle that its parent does not need"));
         }
     }
     for bundle in &point.added {
         if point.needs.insert(*bundle).is_some() || state.bundle(bundle).is_none() {
-            return Err(contradiction("a point adds a bundle that is not there"));
+            return Err(contradiction("a backup adds a missing bundle"));
         }
     }
     with_roles(point)

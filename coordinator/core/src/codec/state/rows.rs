@@ -449,7 +449,7 @@ pub(super) fn put_point(point: &PointRow, needs: &[u8]) -> Row {
 
 /// The point without what it needs.
 pub(super) fn get_point(wire: WirePoint) -> Result<PointRow, DecodeError> {
-    let at = |field| At("point row", field);
+    let at = |field| At("backup row", field);
     let proofs = wire.proofs.into_iter().map(|proof| WireProof::get(at("proofs"), proof));
     let mut proofs = proofs.collect::<Result<Vec<_>, _>>()?;
     // Most have one, and there is room for four: there may be a million points.
