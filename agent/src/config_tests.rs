@@ -92,8 +92,8 @@ fn config_problems_name_file_line_key_and_remedy() {
         ),
         (swap("cluster = \"prod-eu\"\n", ""), "missing required key `cluster`: add it"),
         (swap("\"prod-eu\"", "\"Prod EU\""), "cluster: \"Prod EU\" is not a cluster name"),
-        (swap("b.example:7401", "b.example"), "\"b.example\" is no host:port, because its port"),
-        (swap("b.example:7401", "https://b.example:7401"), "write HOST:PORT, as in 10.0.0.1:7401"),
+        (swap("b.example:7401", "b.example"), "\"b.example\" is not a valid address"),
+        (swap("b.example:7401", "https://b.example:7401"), "use HOST:PORT"),
         (swap("[\"tmp\"]", "[\"*[\"]"), "sources.exclude: "),
         (swap("\"directory\"", "\"tape\""), "sources.kind: unknown kind \"tape\""),
         (

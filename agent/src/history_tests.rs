@@ -233,6 +233,6 @@ fn a_points_items_are_its_bases_without_the_removed_and_with_its_own() {
     assert_eq!(paths(&full).as_deref(), Ok("ab"));
     // A point is not what another one's manifest says, and without its base nothing is known of it.
     let other = PointInfo { sequence: Sequence::new(7), ..delta.clone() };
-    assert!(paths(&other).unwrap_err().contains("sealed for point 2"));
+    assert!(paths(&other).unwrap_err().contains("belongs to backup 2"));
     assert_eq!(paths(&lost), Err("it is gone".to_owned()));
 }

@@ -63,7 +63,9 @@ pub enum AuthorityError {
     #[error("the encrypted CA key does not match the root certificate")]
     WrongRoot,
     /// Sealed to another recovery key.
-    #[error("the CA key was encrypted with recovery key {expected}, but the key provided is {found}")]
+    #[error(
+        "the CA key was encrypted with recovery key {expected}, but the key provided is {found}"
+    )]
     WrongRecoveryKey {
         /// The one it is sealed to.
         expected: KeyFingerprint,

@@ -29,8 +29,10 @@ pub enum SealError {
     #[error("a bundle holds at most {} blobs: start a new bundle", u32::MAX)]
     TooManyBlobs,
     /// More DEKs than a header names.
-    #[error("a keyring holds at most {MAX_DEK_IDS} data keys: remove those that no retained backup \
-         needs")]
+    #[error(
+        "a keyring holds at most {MAX_DEK_IDS} data keys: remove those that no retained backup \
+         needs"
+    )]
     TooManyDeks,
     /// The identity says another lineage than the keyring.
     #[error("the keyring has lineage {keyring}, but the bundle has lineage {identity}")]
@@ -169,7 +171,9 @@ pub enum OpenError {
         offered: BundleId,
     },
     /// A record's lengths do not fit the body.
-    #[error("the bundle is damaged: record {index} does not match the bundle body; download it again")]
+    #[error(
+        "the bundle is damaged: record {index} does not match the bundle body; download it again"
+    )]
     Record {
         /// Number of the record, from 0.
         index: u32,
@@ -183,11 +187,15 @@ pub enum OpenError {
         found: u32,
     },
     /// The record is not the one that the reference names.
-    #[error("blob {0} is damaged or not at the location given in its manifest: download its bundle \
-         again")]
+    #[error(
+        "blob {0} is damaged or not at the location given in its manifest: download its bundle \
+         again"
+    )]
     Blob(BlobId),
     /// It opens, and is written in a way that this program does not know.
-    #[error("blob {0} was written by a newer version of strongroom: upgrade to that version or later")]
+    #[error(
+        "blob {0} was written by a newer version of strongroom: upgrade to that version or later"
+    )]
     NewerBlob(BlobId),
     /// The same of a record of a manifest, a key bundle or its wraps.
     #[error("record {index} of the {} bundle was written by a newer version of strongroom: upgrade to \
@@ -222,11 +230,15 @@ pub enum OpenError {
     #[error("the key bundle does not contain secret {0}: use the key bundle of the same backup")]
     MissingSecret(BlobId),
     /// The KEK does not open the wraps.
-    #[error("this cluster key belongs to another cluster or has been rotated (the backup needs key \
-         generation {0})")]
+    #[error(
+        "this cluster key belongs to another cluster or has been rotated (the backup needs key \
+         generation {0})"
+    )]
     WrongKek(Generation),
     /// The recovery key is another one.
-    #[error("the backup was encrypted with recovery key {expected}, but the key provided is {found}")]
+    #[error(
+        "the backup was encrypted with recovery key {expected}, but the key provided is {found}"
+    )]
     WrongRecoveryKey {
         /// The key it is sealed to.
         expected: KeyFingerprint,

@@ -39,9 +39,7 @@ pub enum KeyFileError {
         part: &'static str,
     },
     /// Of this key, and of a newer program.
-    #[error(
-        "the {what} has unsupported format version {found}: use a newer strongroom"
-    )]
+    #[error("the {what} has unsupported format version {found}: use a newer strongroom")]
     Version {
         /// The key, as people call it.
         what: &'static str,

@@ -439,7 +439,9 @@ impl Manifest {
         let removed = self.form.removed();
         check_order("removed item", removed.iter())?;
         if items.clone().any(|item| removed.binary_search(&item.key).is_ok()) {
-            return Err(ManifestError::Field { what: "an item is listed as both present and removed" });
+            return Err(ManifestError::Field {
+                what: "an item is listed as both present and removed",
+            });
         }
         for (index, item) in items.clone().enumerate() {
             if let Some(what) = item.flaw() {

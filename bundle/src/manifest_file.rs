@@ -145,7 +145,10 @@ pub fn open_manifest(
     }
     let manifest = reader.finish()?;
     if manifest.sequence != header.sequence || manifest.form.base() != header.base {
-        return Err(OpenError::Contents { kind, what: "the header names a different backup or base manifest" });
+        return Err(OpenError::Contents {
+            kind,
+            what: "the header names a different backup or base manifest",
+        });
     }
     Ok(OpenedManifest { file: verified, manifest })
 }

@@ -373,7 +373,9 @@ impl Head {
             deks: wire
                 .deks
                 .iter()
-                .map(|id| DekId::from_slice(id).map_err(|_| bad("a data key ID has the wrong length")))
+                .map(|id| {
+                    DekId::from_slice(id).map_err(|_| bad("a data key ID has the wrong length"))
+                })
                 .collect::<Result<_, _>>()?,
             sources: wire.sources,
             items: wire.item_count,

@@ -151,8 +151,10 @@ pub enum ShareError {
     )]
     Checksum,
     /// Written by a newer program.
-    #[error("the share has format version {0}, but this build supports version {VERSION}: use a newer \
-         strongroom")]
+    #[error(
+        "the share has format version {0}, but this build supports version {VERSION}: use a newer \
+         strongroom"
+    )]
     Version(u8),
     /// The checksum fits, and yet it says what no share says.
     #[error("the share is not valid: its {what} is out of range, so strongroom did not create it")]

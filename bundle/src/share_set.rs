@@ -248,9 +248,7 @@ pub enum AttestError {
         expected: ShareSet,
     },
     /// It says it is, but another one was made.
-    #[error(
-        "share {index} of set {set} has been altered, although its checksum is valid"
-    )]
+    #[error("share {index} of set {set} has been altered, although its checksum is valid")]
     OtherShare {
         /// The share's number.
         index: u8,

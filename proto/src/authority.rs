@@ -303,7 +303,9 @@ impl Intermediate {
     fn new(chain: String, key: PrivateKey) -> Result<Self, ApiError> {
         let all = certificates_of(chain.as_bytes())?;
         let [own, root, ..] = &all[..] else {
-            return Err(unusable("it must contain the coordinators' CA certificate and the root certificate"));
+            return Err(unusable(
+                "it must contain the coordinators' CA certificate and the root certificate",
+            ));
         };
         let parsed = parse(own)?;
         let issued = parsed.verify_signature(Some(parse(root)?.public_key())).is_ok();

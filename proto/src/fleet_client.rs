@@ -354,7 +354,10 @@ impl FleetClient {
 
     fn older(&self, address: &str, said: Generation, newest: Generation) -> ApiError {
         let kept = match &self.generation_file {
-            Some(path) => format!("; if the newer fleet has been permanently abandoned, remove {}", path.display()),
+            Some(path) => format!(
+                "; if the newer fleet has been permanently abandoned, remove {}",
+                path.display()
+            ),
             None => String::new(),
         };
         ApiError::new(

@@ -118,7 +118,9 @@ impl Identity {
                 GeneralName::DNSName(name) => Self::from_dns_name(name),
                 _ => None,
             })
-            .ok_or_else(|| wrong("the client certificate does not identify a coordinator, agent or user"))
+            .ok_or_else(|| {
+                wrong("the client certificate does not identify a coordinator, agent or user")
+            })
     }
 
     fn from_dns_name(name: &str) -> Option<Self> {

@@ -156,7 +156,8 @@ fn certified(certificate_pem: &[u8], key_pem: &[u8]) -> Result<Renewed, ApiError
     let chain = CertificateDer::pem_slice_iter(certificate_pem)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| unusable("certificate", &error.to_string()))?;
-    let leaf = chain.first().ok_or_else(|| unusable("certificate", "the file contains no certificate"))?;
+    let leaf =
+        chain.first().ok_or_else(|| unusable("certificate", "the file contains no certificate"))?;
     let facts = Facts::of(leaf)?;
     let key = PrivateKeyDer::from_pem_slice(key_pem)
         .map_err(|error| unusable("key", &error.to_string()))?;

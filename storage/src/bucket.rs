@@ -190,7 +190,8 @@ impl Bucket {
                 self.failed(Action::Read, name, error)
             }
             Ok(_) => {
-                let absent = Cause::Own(Code::BundleNotFound, "the object does not exist".to_owned());
+                let absent =
+                    Cause::Own(Code::BundleNotFound, "the object does not exist".to_owned());
                 self.failed(Action::Read, name, absent)
             }
             Err(error) => self.failed(Action::List, "", error),
@@ -245,9 +246,10 @@ impl Bucket {
                 Err(error) => return Err(self.failed(Action::Write, name, error)),
             }
         }
-        let text =
-            format!("the object store reported {PUTS} times that the object exists, but does not \
-                 return it");
+        let text = format!(
+            "the object store reported {PUTS} times that the object exists, but does not \
+                 return it"
+        );
         Err(self.failed(Action::Write, name, Cause::Own(Code::Unavailable, text)))
     }
 

@@ -244,7 +244,9 @@ pub enum BundleError {
         id: BundleId,
     },
     /// A write that does not continue what is there.
-    #[error("cannot continue the upload of bundle {id} at offset {offset}: this node has {have} bytes")]
+    #[error(
+        "cannot continue the upload of bundle {id} at offset {offset}: this node has {have} bytes"
+    )]
     WrongOffset {
         /// The bundle.
         id: BundleId,
@@ -264,7 +266,9 @@ pub enum BundleError {
         expected: u64,
     },
     /// An upload whose bytes are not those of its name.
-    #[error("checksum mismatch: the data uploaded as bundle {id} has digest {found}; upload it again")]
+    #[error(
+        "checksum mismatch: the data uploaded as bundle {id} has digest {found}; upload it again"
+    )]
     WrongDigest {
         /// The name.
         id: BundleId,

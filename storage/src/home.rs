@@ -607,7 +607,7 @@ mod tests {
         let older = DataDir::open_at(Arc::new(disk.clone()), path, identity, one).unwrap_err();
         assert_eq!(
             older.to_string(),
-            "the data directory /h has version 2, this program knows up to 1: start the newer \
+            "the data directory /h has format version 2, but this build supports up to 1: run the newer \
              strongroom that wrote it"
         );
         assert_eq!(older.code(), Code::UnsupportedVersion);

@@ -205,7 +205,7 @@ fn bucket_tells_a_free_name_from_a_forbidden_one_and_both_from_wrong_credentials
         settings.options.insert("AWS_SECRET_ACCESS_KEY".to_owned(), "another".to_owned());
     });
     let error = stranger.size("a/there").expect_err("a stranger").to_string();
-    assert!(error.contains("does not take the credentials") && !error.contains("needs"), "{error}");
+    assert!(error.contains("rejected the credentials") && !error.contains("needs"), "{error}");
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn bucket_gets_checksums_unless_it_knows_none_or_is_said_to() {
         settings.options.insert(name, "WHEN_REQUIRED".to_owned());
     });
     let refused = without.put_new("three", vec![1]).expect_err("without one").to_string();
-    assert!(refused.contains("Object Lock wants a checksum"), "{refused}");
+    assert!(refused.contains("Object Lock requires a checksum"), "{refused}");
 
     // Such a store worked before any were sent, and goes on without anybody's help.
     store.s3.rules().wants_checksums = false;
@@ -308,7 +308,7 @@ fn bucket_request_that_hangs_is_sent_again() {
 
     store.s3.rules().once = vec![(Ask::Look, Fault::Silent); 3];
     let error = bucket.size("long").expect_err("it ends").to_string();
-    assert!(error.contains("silent each of 3 times"), "{error}");
+    assert!(error.contains("timed out on all 3 attempts"), "{error}");
 }
 
 #[test]
@@ -345,7 +345,7 @@ async fn bucket_on_a_system_without_root_certificates_names_the_package_that_the
     command.env("SSL_CERT_DIR", none).env("SSL_CERT_FILE", empty);
     let ended = Cli::finish(command).await;
     let said = format!("{}{}", ended.stdout, ended.stderr);
-    assert!(ended.exit == 2 && said.contains("install the package ca-certificates"), "{ended:?}");
+    assert!(ended.exit == 2 && said.contains("install the ca-certificates package"), "{ended:?}");
     let image = std::fs::read_to_string(workspace().join("deploy/Containerfile")).expect("there");
     assert!(
         image.lines().any(|line| line.contains(" install ") && line.contains("ca-certificates"))

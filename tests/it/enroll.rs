@@ -28,7 +28,7 @@ use tests::{Answer, Founded, Host, Party, Runbook};
 use tonic::Status;
 use tonic_prost::ProstCodec;
 
-const REFUSED: &str = "the token is not valid: ask an admin for another one";
+const REFUSED: &str = "the token is not valid: ask an admin for a new one";
 
 pub(crate) fn loopback(count: u64) -> impl FnOnce(&Path) -> Vec<Host> {
     move |root| (1..=count).map(|number| Host::on_loopback(root, number)).collect()
@@ -350,7 +350,7 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     let (of_bob, of_ann) = (Party::with(&operator_tls(&bob)), Party::with(&operator_tls(&ann)));
     let (cut, stays) = (watch(&of_bob, &address).await, watch(&of_ann, &address).await);
     let own = operate(&bob, &["operator", "revoke", "bob"]).await;
-    own.assert_refused("oneself", Code::Conflict, &["have another admin do it"]);
+    own.assert_refused("oneself", Code::Conflict, &["your own certificate"]);
     let refused = operate(&ann, &["operator", "revoke", "bob"]).await;
     refused.assert_refused("a viewer", Code::PermissionDenied, &["role admin"]);
     let typo = operate(&bob, &["operator", "revoke", "annn"]).await;

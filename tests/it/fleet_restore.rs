@@ -152,7 +152,7 @@ async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
     let key = before.fleet.recovery_files();
     // Nothing is ever overwritten.
     let refused = before.agent.cli.run(&before.restore(&key)).await;
-    refused.assert_refused("a fleet that has clusters", Code::Conflict, &["has clusters already"]);
+    refused.assert_refused("a fleet that has clusters", Code::Conflict, &["already has clusters"]);
     before.lose_everything().await;
 
     let other = before.fleet.scratch("other");

@@ -207,7 +207,7 @@ async fn until_registered(fleet: &Founded) -> String {
 
 /// All of them get one and the same word; nobody learns which.
 async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
-    let word = "the join token is not valid: make a new one with `strongroom node token`";
+    let word = "the join token is not valid: create a new one with `strongroom node token`";
     let done = fleet.join(3, used).await;
     done.assert_refused("a used token", Code::PermissionDenied, &[word]);
     // Nothing is left that would look like a coordinator, and the next try is free to succeed.
@@ -255,7 +255,7 @@ async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
     let parts = ["four.example:7401", "elsewhere:1"];
     assert_refused("another address", elsewhere, Code::InvalidArgument, &parts);
     let forged = ask(id, secret, b"nothing".to_vec(), "").await;
-    assert_refused("no request", forged, Code::InvalidArgument, &["certificate request"]);
+    assert_refused("no request", forged, Code::InvalidArgument, &["certificate signing request"]);
     // None of these has used it up.
     let first = ask(id, secret, request.clone(), "").await.expect("joined");
     assert_eq!((first.node_id, first.name.as_str(), first.members.len()), (4, "four", 3));
@@ -382,6 +382,6 @@ async fn join_is_all_that_answers_without_a_certificate() {
     }
     // No token where there is no authority to certify with.
     let done = fleet.admin_cli().run(&["node", "token", "four", "--address", "four:7401"]).await;
-    done.assert_refused("a token", Code::Conflict, &["no certificate authority", "node add"]);
+    done.assert_refused("a token", Code::Conflict, &["no built-in CA", "node add"]);
     fleet.assert_quiet(&[]);
 }

@@ -423,5 +423,5 @@ async fn key_rotate_renews_living_and_lost_clusters_and_both_keys_work_until_it_
     let old_pub = old.join("recovery.pub");
     let refused =
         agent.cli.run(&["key", "attest", &old_shares[0], "--recovery-pub", shown(&old_pub)]).await;
-    refused.assert_refused("a share of before", Code::WrongKey, &["another recovery key"]);
+    refused.assert_refused("a share of before", Code::WrongKey, &["does not belong to"]);
 }

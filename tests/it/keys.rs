@@ -95,7 +95,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
         "a key bundle without the key",
         refused,
         Code::KeyBundleIncomplete,
-        &["lacks 1 key", "seal a key bundle with all keys"],
+        &["lacks 1 key", "a key bundle that contains all keys"],
     );
 
     // K3: everything is in order, but a stranger signed.
@@ -106,7 +106,12 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
         cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
     }
     let refused = commit(&cluster, &address, &lease, cluster.changed(&forged)).await;
-    assert_refused("signed by a stranger", refused, Code::BadSignature, &["signed by another key"]);
+    assert_refused(
+        "signed by a stranger",
+        refused,
+        Code::BadSignature,
+        &["not signed by the cluster"],
+    );
     // Only the manifest is the stranger's.
     let swapped = PointFiles { manifest: forged.manifest.clone(), ..files.clone() };
     let refused = commit(&cluster, &address, &lease, cluster.changed(&swapped)).await;
@@ -122,7 +127,12 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
         cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
     }
     let refused = commit(&cluster, &address, &lease, cluster.changed(&moved)).await;
-    assert_refused("of another cluster", refused, Code::WrongCluster, &["cluster", "seal"]);
+    assert_refused(
+        "of another cluster",
+        refused,
+        Code::WrongCluster,
+        &["the cluster in the header"],
+    );
 
     // K3: sealed to another recovery key than the fleet's.
     let recovery = bundle::RecoverySecret::generate(random).public();

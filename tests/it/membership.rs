@@ -134,7 +134,7 @@ async fn membership_a_wiped_node_comes_back_as_a_new_one() {
     // Under its old id it may not vote again.
     fleet.node_mut(3).start();
     let last = ended(&mut fleet, 3).await;
-    assert!(last.contains("rejoin as a new node"), "{last}");
+    assert!(last.contains("rejoin it as a new node"), "{last}");
 
     let cli = fleet.admin_cli();
     // Two voters of which both must have every bundle, until the new one is there.
@@ -178,7 +178,7 @@ async fn invariant_b1_a_node_votes_only_when_the_bundles_are_on_a_new_majority()
     assert_eq!(ids(&status.nodes, |node| node.voter), [1, 2, 3]);
     // One change at a time; this one may be given up, or just needs its node.
     let refused = cli.run(&["node", "remove", "3", "--wait", "0"]).await;
-    refused.assert_refused("a second change", Code::Conflict, &["one at a time"]);
+    refused.assert_refused("a second change", Code::Conflict, &["another membership change"]);
     fleet.node_mut(id).start();
     until_so("node 4 votes", async || {
         let status = fleet.status(1).await;
@@ -253,10 +253,10 @@ async fn membership_bad_input_is_refused_with_what_to_do() {
     let cli = fleet.admin_cli();
     for (arguments, code, parts) in [
         (&["node", "promote", "nobody"][..], Code::InvalidArgument, &["coordinator-1"][..]),
-        (&["node", "add", "four", "--address", "nowhere"], Code::InvalidArgument, &["host:port"]),
+        (&["node", "add", "four", "--address", "nowhere"], Code::InvalidArgument, &["HOST:PORT"]),
         (&["node", "add", "Four!", "--address", "a:1"], Code::InvalidArgument, &["lower-case"]),
         (&["node", "add", "coordinator-1", "--address", "a:1"], Code::AlreadyExists, &["node 1"]),
-        (&["node", "abandon-change"], Code::Conflict, &["begin one first"]),
+        (&["node", "abandon-change"], Code::Conflict, &["start one first"]),
         (&["node", "transfer-leader", "9"], Code::InvalidArgument, &["no coordinator"]),
     ] {
         let done = cli.run(arguments).await;

@@ -290,7 +290,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
     let finding = &status.findings[0];
     assert_eq!(finding.severity(), v1::Severity::Critical);
     assert!(finding.message.contains("removed: 2, 3"), "{}", finding.message);
-    assert!(finding.message.contains("0 of 1 recovery points"), "{}", finding.message);
+    assert!(finding.message.contains("0 of 1 backups"), "{}", finding.message);
     std::fs::write(source.join("conf/app.yaml"), "replicas: 6\n").expect("changed");
     assert_eq!(agent.backup().await, 1_000_001, "a number that the lost ones never gave out");
 
@@ -406,7 +406,7 @@ async fn recover_says_what_nobody_holds_any_more() {
     let status = fleet.status(1).await;
     let finding = status.findings.iter().find(|f| f.kind == "recovered-by-force");
     let finding = finding.expect("the finding stands");
-    assert!(finding.message.contains("2 of 3 recovery points"), "{}", finding.message);
+    assert!(finding.message.contains("2 of 3 backups"), "{}", finding.message);
     let cluster = status.clusters.iter().find(|c| c.points == 2).expect("harbour");
     let sequence = |point: &Option<v1::Point>| point.as_ref().map(|point| point.sequence);
     assert_eq!((sequence(&cluster.newest), sequence(&cluster.newest_proved)), (Some(2), Some(1)));
@@ -489,7 +489,7 @@ async fn operations_a_node_moves_while_writes_go_on() {
         ..Default::default()
     };
     let refused = admin.fleet(&address).move_node(request).await.answer();
-    tests::client::assert_refused("no address", refused, Code::InvalidArgument, &["host:port"]);
+    tests::client::assert_refused("no address", refused, Code::InvalidArgument, &["HOST:PORT"]);
 }
 
 /// Samples of a disk that has filled for three days and will be full in about four.

@@ -132,7 +132,7 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     let why = |at: usize| shown["cluster"]["verdicts"][at]["reasons"][0].as_str().expect("words");
     assert_eq!(
         [why(0), why(1), why(2)],
-        ["the newest point", "one of the last 2", "being read: export"]
+        ["newest backup", "one of the last 2", "being read: export"]
     );
     assert!(why(3).starts_with("held until"), "{shown}");
 
@@ -196,7 +196,7 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     assert_eq!(shown["cluster"]["points_going"], 0);
     assert_eq!(
         shown["cluster"]["verdicts"][2]["reasons"],
-        json!(["the finding `restored` stands"])
+        json!(["the finding `restored` is open"])
     );
     cli.json(&["finding", "clear", "--kind", "restored", "--subject", "1"]).await;
     until_left(&cli, "harbour", &[2, 1_000_001, 1_000_002]).await;

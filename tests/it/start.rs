@@ -46,7 +46,7 @@ async fn bad_input_a_coordinators_config_is_refused_with_place_and_remedy() {
             "an address as of a web page",
             "address = \"127.0.0.1",
             "address = \"https://127.0.0.1",
-            &["members.address", "names a protocol", "write HOST:PORT, as in 10.0.0.1:7401"],
+            &["members.address", "URL scheme", "use HOST:PORT"],
         ),
         ("a limit too low", "request_bytes_max = ", "request_bytes_max = 1#", &["at least 2 MiB"]),
     ];

@@ -139,7 +139,7 @@ async fn invariant_t1_a_fleet_that_was_off_believes_a_day_and_no_more() {
     let status = inside.status_when("time is frozen", |s| stands(s, "clock-jumped", 0)).await;
     let finding = status.findings.iter().find(|f| f.kind == "clock-jumped").expect("it stands");
     // A second leader, where the first fell before it could say so, knows the time from that one.
-    let is_told = ["every coordinator was stopped", "against elapsed time"]
+    let is_told = ["every coordinator was stopped", "relative to elapsed time"]
         .iter()
         .any(|since| finding.message.contains(since));
     assert!(is_told && finding.message.contains(" ahead "), "{}", finding.message);

@@ -174,7 +174,7 @@ async fn rise_from_the_first_level(old: &Path) {
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
     let version = format!("version {newest}");
-    let parts = [version.as_str(), "knows up to", "start the newer strongroom"];
+    let parts = [version.as_str(), "supports up to", "the newer strongroom"];
     done.assert_refused("an older program", Code::UnsupportedVersion, &parts);
     fleet.node(2).edit_config(HELD_BACK, "");
     fleet.node_mut(2).run_by(&strongroom());
@@ -259,11 +259,11 @@ async fn rise_to_the_next_level(old: &Path) {
     // The next program goes on at its level; the released one and this one do not touch it.
     running.remove(0).stop().await;
     for (program, knows) in [(old, released), (&strongroom(), newest)] {
-        let (version, known) = (format!("version {next}"), format!("knows up to {knows}"));
+        let (version, known) = (format!("version {next}"), format!(" up to {knows}"));
         fleet.node_mut(1).run_by(program);
         let mut command = fleet.node(1).command();
         command.args(["--output", "json"]);
-        let parts = [version.as_str(), known.as_str(), "start the newer strongroom"];
+        let parts = [version.as_str(), known.as_str(), "the newer strongroom"];
         let done = Cli::finish(command).await;
         done.assert_refused("an older program", Code::UnsupportedVersion, &parts);
     }

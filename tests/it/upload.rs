@@ -125,7 +125,7 @@ async fn lies(fleet: &Fleet, cluster: &RawCluster) {
         "another digest",
         sending.finish().await,
         Code::DigestMismatch,
-        &[&sealed.id().to_string()[..8], "send it again"],
+        &[&sealed.id().to_string()[..8], "upload it again"],
     );
     assert!(!is_anywhere(fleet, sealed.id()));
     assert_eq!(
@@ -165,11 +165,11 @@ async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
     request.sequence += 1;
     cluster.upload(&address, &lease, &files.config).await.expect("taken");
     let refused = cluster.party.backup(&address).commit_point(request).await.answer();
-    assert_refused("not the next point", refused, Code::StaleHead, &["does not follow", "head"]);
+    assert_refused("not the next point", refused, Code::StaleHead, &["does not follow"]);
     end(fleet, cluster, &lease).await;
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let refused = cluster.party.backup(&address).commit_point(request).await.answer();
-    assert_refused("after its lease", refused, Code::LeaseGone, &["open a new one"]);
+    assert_refused("after its lease", refused, Code::LeaseGone, &["open a new lease"]);
 }
 
 /// Over the limits of a bundle and of a message.
@@ -231,7 +231,7 @@ async fn makes_no_sense(fleet: &Fleet, cluster: &RawCluster) {
         ttl_ms: u64::MAX,
     };
     let refused = backup.open_upload(eternal).await.answer();
-    assert_refused("an eternal lease", refused, Code::InvalidArgument, &["time to live", "a day"]);
+    assert_refused("an eternal lease", refused, Code::InvalidArgument, &["lease TTL", "one day"]);
     let headless = cluster.begin(&address, v1::UploadBundleBegin::default()).finish().await;
     assert_refused("an upload of nothing", headless, Code::InvalidArgument, &["lease_id"]);
 }

@@ -188,7 +188,7 @@ fn damaged_files_do_not_open() {
 fn not_a_bundle_and_newer_versions_say_so() {
     let world = World::new(1);
     let error = verify_bytes(&[b'x'; 4000], &Expect::anything()).unwrap_err();
-    assert_eq!(error.to_string(), "this is no strongroom bundle: the first bytes are wrong");
+    assert_eq!(error.to_string(), "not a strongroom bundle: the first bytes are wrong");
     let mut newer = world.config.clone();
     newer[8] = 1 + BundleFormat::NEWEST.number() as u8;
     let error = verify_bytes(&newer, &Expect::anything()).unwrap_err();

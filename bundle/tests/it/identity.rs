@@ -281,5 +281,5 @@ fn a_manifest_of_another_cluster_is_refused_by_name() {
     let mut manifest = world.full.clone();
     manifest.items.push(item("a secret name", bundle::ItemKind::File, vec![]));
     let error = manifest.check().unwrap_err();
-    assert_eq!(error.to_string(), "item 8 of the manifest is out of order or there twice");
+    assert_eq!(error.to_string(), "item 8 of the manifest is out of order or duplicated");
 }

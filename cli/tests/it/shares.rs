@@ -214,7 +214,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             7,
             "WRONG_KEY",
             vec![
-                "other-3: share 3 is of set".into(),
+                "other-3: share 3 belongs to set".into(),
                 set.clone(),
                 other_set.clone(),
                 "the same set".into(),
@@ -225,7 +225,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             vec!["share-1", "share-2", "share-1"],
             2,
             "INVALID_ARGUMENT",
-            vec!["share-1: share 1".into(), "given twice".into(), "3 different shares".into()],
+            vec!["share-1: share 1".into(), "provided twice".into(), "3 different shares".into()],
         ),
         (
             "two with one number",
@@ -274,7 +274,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             vec!["share-1", "share-2", "forged"],
             7,
             "WRONG_KEY",
-            vec![set.clone(), "rebuild another key".into(), "key attest".into()],
+            vec![set.clone(), "reconstruct a different key".into(), "key attest".into()],
         ),
         (
             "one too many, and wrong",
@@ -283,7 +283,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             "DAMAGED",
             vec![
                 "forged: share 3 of set".into(),
-                "rebuild the key without it".into(),
+                "reconstruct the key without it".into(),
                 "omit this share".into(),
             ],
         ),
@@ -292,7 +292,10 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             vec!["other-1", "other-2", "other-4"],
             7,
             "WRONG_KEY",
-            vec!["sealed to recovery key".into(), "shares of the expected recovery key".into()],
+            vec![
+                "encrypted with recovery key".into(),
+                "shares of the expected recovery key".into(),
+            ],
         ),
     ];
     for (what, shares, exit, code, said) in rows {
@@ -328,7 +331,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
     );
     let ran = holders.run_with("", &arguments);
     assert_eq!(ran.code, 7, "{}", ran.stderr);
-    assert!(ran.stderr.contains("no share was given"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("no share was provided"), "{}", ran.stderr);
     // A key, but shares where the recovery key's file belongs.
     let ran = holders.run(&[
         "restore",
@@ -394,9 +397,9 @@ fn key_attest_checks_one_share_alone() {
     holders.write("forged", &forged(&holders.text(2)));
     holders.write("short", &holders.text(2)[..40]);
     for (file, public, code, said) in [
-        ("other", "recovery.pub", "WRONG_KEY", "other: share 2 is of set"),
+        ("other", "recovery.pub", "WRONG_KEY", "other: share 2 belongs to set"),
         ("forged", "recovery.pub", "DAMAGED", "forged: share 2 of set"),
-        ("short", "recovery.pub", "KEY_TOO_SHORT", "short: the share is cut short"),
+        ("short", "recovery.pub", "KEY_TOO_SHORT", "short: the share is truncated"),
         ("share-1", "recovery-v1.pub", "KEY_MISSING", "this recovery.pub records no shares"),
         ("share-1", "share-2", "WRONG_KEY", "share-2 is a share of a recovery key, not a public"),
         ("share-1", "absent", "KEY_MISSING", "absent"),
@@ -455,7 +458,7 @@ fn key_verify_opens_an_export_or_a_key_bundle_and_writes_nothing() {
             "not a key bundle",
         ),
         (&others, &["--file", "share-1"], "INVALID_ARGUMENT", "not an exported point"),
-        (&others, &["--file", "point.srx"], "WRONG_KEY", "sealed to recovery key"),
+        (&others, &["--file", "point.srx"], "WRONG_KEY", "encrypted with recovery key"),
         (&others, &["--file", "absent"], "LOCAL_IO", "absent"),
     ] {
         let ran = holders.run(&with(&verify, more));

@@ -69,7 +69,7 @@ fn shares_typed_on_a_terminal_are_not_shown_and_slips_are_corrected_at_once() {
     all += &terminal.shows("share 2 of 3 (not shown): ");
     terminal.types(&holders.text(1).to_uppercase());
     let slip = terminal.shows("share 2 of 3 (not shown): ");
-    assert!(slip.contains("was given twice"), "{slip}");
+    assert!(slip.contains("was provided twice"), "{slip}");
     all += &slip;
     terminal.types(&holders.text(4).replace(' ', ""));
     all += &terminal.shows("share 3 of 3 (not shown): ");

@@ -28,7 +28,7 @@ fn restore_selects_one_point_in_one_way() {
         (&["--cluster", "a", "--at", "now", "--point", "1"], "cannot be used with"),
         (&["--cluster", "a", "--from", "file"], "cannot be used with"),
         (&["--point", "7"], "the cluster is missing"),
-        (&["--point", "a"], "is not a recovery point"),
+        (&["--point", "a"], "is not a backup ID"),
         (&["--cluster", "a", "--point", "b@1"], "is not of --cluster a"),
         (&["--cluster", "a", "--include", "*[z-"], "--include: "),
         (&["--cluster", "a", "--on-conflict", "ask"], "invalid value 'ask'"),

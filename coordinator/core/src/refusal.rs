@@ -43,7 +43,9 @@ pub enum Refusal {
         max: u64,
     },
     /// The cluster id is taken by a cluster with other properties.
-    #[error("cluster ID {cluster} is already registered with different properties: generate a new ID")]
+    #[error(
+        "cluster ID {cluster} is already registered with different properties: generate a new ID"
+    )]
     ClusterExists {
         /// The id.
         cluster: ClusterId,
@@ -74,8 +76,10 @@ pub enum Refusal {
         cluster: ClusterId,
     },
     /// No such recovery point.
-    #[error("cluster {cluster} has no backup {sequence}: run `strongroom backup list` to see its \
-         backups")]
+    #[error(
+        "cluster {cluster} has no backup {sequence}: run `strongroom backup list` to see its \
+         backups"
+    )]
     PointUnknown {
         /// Whose.
         cluster: ClusterId,
@@ -285,8 +289,10 @@ pub enum Refusal {
         node: NodeId,
     },
     /// A voter cannot be taken away just so.
-    #[error("node {node} is a voter or is being promoted: remove it with `strongroom node remove` \
-         first")]
+    #[error(
+        "node {node} is a voter or is being promoted: remove it with `strongroom node remove` \
+         first"
+    )]
     NodeVotes {
         /// The node.
         node: NodeId,
@@ -298,8 +304,10 @@ pub enum Refusal {
     )]
     ChangeUnderWay,
     /// More than one voter at once, or none left.
-    #[error("a membership change must add or remove exactly one voter, and cannot remove the last \
-         voter")]
+    #[error(
+        "a membership change must add or remove exactly one voter, and cannot remove the last \
+         voter"
+    )]
     ChangeNotOneStep,
     /// There is nothing to seal or to end.
     #[error("no matching membership change is in progress: start one first")]
@@ -438,32 +446,42 @@ pub enum Refusal {
         name: String,
     },
     /// No agent waits under this id.
-    #[error("no agent is waiting for approval as {cluster}: run `strongroom cluster pending` to list \
-         waiting agents")]
+    #[error(
+        "no agent is waiting for approval as {cluster}: run `strongroom cluster pending` to list \
+         waiting agents"
+    )]
     NobodyWaits {
         /// The id.
         cluster: ClusterId,
     },
     /// No act of this number waits.
-    #[error("pending change {act} does not exist: run `strongroom pending list` to list pending \
-         changes")]
+    #[error(
+        "pending change {act} does not exist: run `strongroom pending list` to list pending \
+         changes"
+    )]
     ActUnknown {
         /// Its number.
         act: LogIndex,
     },
     /// One admin alone cannot do this.
-    #[error("this change must be requested by one admin and approved by another: ask another admin")]
+    #[error(
+        "this change must be requested by one admin and approved by another: ask another admin"
+    )]
     SecondAdminNeeded,
     /// The act has to wait longer.
-    #[error("pending change {act} is not due: it needs another admin's approval, and then its delay \
-         must pass")]
+    #[error(
+        "pending change {act} is not due: it needs another admin's approval, and then its delay \
+         must pass"
+    )]
     ActNotDue {
         /// Its number.
         act: LogIndex,
     },
     /// Something that would go is in use.
-    #[error("pending change {act} is blocked because a backup that it would delete is being read: it \
-         is retried automatically")]
+    #[error(
+        "pending change {act} is blocked because a backup that it would delete is being read: it \
+         is retried automatically"
+    )]
     ActBlocked {
         /// Its number.
         act: LogIndex,

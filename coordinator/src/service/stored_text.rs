@@ -82,7 +82,8 @@ pub(super) fn finding(kind: &str, stored: &str) -> String {
 
 /// Returns the displayed form of the reason why a source is incomplete.
 pub(super) fn reason(stored: &str) -> String {
-    stored.replace("a new key that no operator has approved", "a new key that no admin has approved")
+    stored
+        .replace("a new key that no operator has approved", "a new key that no admin has approved")
 }
 
 /// Replaces a log time in milliseconds with a date.

@@ -73,10 +73,14 @@ fn audit_in_a_snapshot_is_recomputed_from_the_first_entry_to_the_last() {
         ("another name", vec![renamed(0, 1)], "does not match its name"),
         ("out of order", vec![entry(1), entry(0)], "does not continue"),
         ("twice", vec![entry(0), entry(0)], "does not continue"),
-        ("swapped entries", vec![entry(0), (audit_entry_name(1), forged.encode())], "belongs"),
-        ("a changed entry", vec![entry(0), (audit_entry_name(1), changed.encode())], "lead"),
+        ("swapped entries", vec![entry(0), (audit_entry_name(1), forged.encode())], "was expected"),
+        ("a changed entry", vec![entry(0), (audit_entry_name(1), changed.encode())], "hash chain"),
         ("more than the state", vec![entry(0), entry(1), renamed(1, 2)], "name"),
-        ("no segment", vec![(audit_entry_name(0), b"something".to_vec())], "no whole segment"),
+        (
+            "no segment",
+            vec![(audit_entry_name(0), b"something".to_vec())],
+            "not a complete audit log segment",
+        ),
     ] {
         let error = inspect(&made(&state, &entries).file()[..]).unwrap_err();
         assert_eq!(error.code(), Code::Damaged, "{what}");

@@ -18,7 +18,9 @@ pub struct PointName {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PointNameError {
     /// No `@` or no number behind it.
-    #[error("{0:?} is not a backup ID: expected CLUSTER@NUMBER, as shown by `strongroom backup list`")]
+    #[error(
+        "{0:?} is not a backup ID: expected CLUSTER@NUMBER, as shown by `strongroom backup list`"
+    )]
     NotAPoint(String),
     /// Cluster names are restricted so that they fit into DNS names of certificates.
     #[error(

@@ -173,7 +173,10 @@ fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option
         );
     }
     if has(&["RequestTimeTooSkewed"]) {
-        return Some("this machine's clock differs too much from the object store's: correct the clock".into());
+        return Some(
+            "this machine's clock differs too much from the object store's: correct the clock"
+                .into(),
+        );
     }
     if has(&["must be made to API port"]) {
         return Some("`endpoint` has the port of the web console: use the S3 API port".into());
@@ -193,7 +196,9 @@ fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option
         return Some(advice.into());
     }
     if has(&["403 Forbidden", "AccessDenied"]) {
-        return action.right(scheme).map(|right| format!("the account needs {right} on this bucket"));
+        return action
+            .right(scheme)
+            .map(|right| format!("the account needs {right} on this bucket"));
     }
     if scheme == Scheme::S3 && action == Action::Write && has(&["Content-MD5"]) {
         let advice = "Object Lock requires a checksum with every write: remove \
@@ -202,7 +207,8 @@ fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option
     }
     knows_no_checksum(error).then(|| {
         "the object store does not support checksums: set \
-         AWS_REQUEST_CHECKSUM_CALCULATION=when_required".into()
+         AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
+            .into()
     })
 }
 

@@ -90,7 +90,9 @@ pub(super) fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
         _ => return Err(form()),
     };
     if rest.contains(['?', '#', '@']) || rest.chars().any(char::is_control) {
-        return Err(wrong("url: must not contain ?, # or @; set credentials and options separately"));
+        return Err(wrong(
+            "url: must not contain ?, # or @; set credentials and options separately",
+        ));
     }
     if scheme == Scheme::File {
         return if rest.starts_with('/') { Ok((scheme, "", rest)) } else { Err(form()) };

@@ -284,7 +284,7 @@ mod tests {
             ("s3://b", "AWS_ROLE_ARN", ": AWS_ROLE_ARN;"),
             ("s3://b", "AWS_PROXY_URL", ": AWS_PROXY_URL;"),
             ("s3://b", "GOOGLE_SERVICE_ACCOUNT", "Write AWS_ACCESS_KEY_ID"),
-            ("s3://b", "AWS_REGION hunter2/Kx", ": a line that has no name;"),
+            ("s3://b", "AWS_REGION hunter2/Kx", ": a line without a name;"),
             ("gs://b", "GOOGLE_CREDENTIALS", ": GOOGLE_CREDENTIALS;"),
             ("az://b", "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_KEY", ": AZURE_STORAGE_KEY;"),
         ] {
@@ -343,7 +343,7 @@ mod tests {
         for (text, said) in [
             ("AWS_ACCESS_KEY_ID='hunter2", "line 1"),
             ("AWS_ACCESS_KEY_ID='me'hunter2", "line 1"),
-            ("AWS_ACESS_KEY_ID=hunter2", "no store knows any of its names (AWS_ACESS_KEY_ID)"),
+            ("AWS_ACESS_KEY_ID=hunter2", "none of the variables is recognized (AWS_ACESS_KEY_ID)"),
         ] {
             let error = BucketSettings::read_options(text).unwrap_err().to_string();
             assert!(error.contains(said) && !error.contains("hunter2"), "{error}");

@@ -86,7 +86,9 @@ impl HttpService for Patient {
             match timeout(patience * WHOLE, self.ask(request.clone(), patience)).await {
                 Ok(Ok(Some(answer))) => return Ok(answer),
                 Ok(Err(error)) => return Err(broken(error)),
-                Ok(Ok(None)) | Err(_) => tracing::debug!(?patience, "object store request timed out"),
+                Ok(Ok(None)) | Err(_) => {
+                    tracing::debug!(?patience, "object store request timed out")
+                }
             }
         }
         let text = format!("the object store timed out on all {} attempts", TRIES.len());

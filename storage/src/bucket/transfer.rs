@@ -151,7 +151,8 @@ impl ObjectWriter {
         let Some(upload) = &mut self.upload else { return Ok(()) };
         self.bytes += bytes.len() as u64;
         let cause = if self.bytes.div_ceil(self.part_bytes as u64) > self.bucket.limits.parts_max {
-            let text = "it exceeds its declared size and the capacity of the multipart upload".to_owned();
+            let text =
+                "it exceeds its declared size and the capacity of the multipart upload".to_owned();
             Cause::Own(Code::ResourceExhausted, text)
         } else {
             // The parts are tasks of the runtime.

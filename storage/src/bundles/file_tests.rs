@@ -312,7 +312,7 @@ fn invariant_r2_no_bundle_is_taken_into_a_directory_that_could_not_be_synced() {
     for _ in 0..2 {
         let error = store.begin(&id, 100).unwrap_err();
         let text = std::error::Error::source(&error).unwrap().to_string();
-        assert!(text.contains("start this coordinator again"), "{text}");
+        assert!(text.contains("restart this coordinator"), "{text}");
     }
     // Where the directory is known to be good, all is as before.
     store.delete(&old).unwrap();

@@ -69,7 +69,7 @@ fn log_damage_at_any_byte_before_the_marker_is_refused_with_file_offset_and_reme
             assert_eq!(error.code(), Code::Damaged);
             assert!(text.contains(&*path.to_string_lossy()), "{text}");
             assert!(text.contains("at byte"), "{text}");
-            assert!(text.contains("rejoin as a new node"), "{text}");
+            assert!(text.contains("rejoin it as a new node"), "{text}");
         }
     }
     assert_eq!(reopen(&disk).unwrap(), content);
@@ -266,7 +266,7 @@ fn invariant_r2_home_from_before_it_was_finished_costs_no_log() {
     rolled_back.overwrite(Path::new("/home/HOME"), &older).unwrap();
     let error = home(&rolled_back).unwrap_err();
     assert!(matches!(error, HomeError::Damaged { .. }), "{error}");
-    assert!(error.to_string().contains("never finished"), "{error}");
+    assert!(error.to_string().contains("not fully initialized"), "{error}");
     // Nothing was begun anew over the log.
     let whole = disk.content(Path::new("/home/HOME")).unwrap();
     rolled_back.overwrite(Path::new("/home/HOME"), &whole).unwrap();

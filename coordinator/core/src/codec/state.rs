@@ -325,7 +325,8 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             let (id, mut lease) = rows::get_upload(row)?;
             if lease.parent.get() != 0 {
                 let parent = state.point(&lease.cluster, lease.parent);
-                let parent = parent.ok_or_else(|| contradiction("an upload has no parent backup"))?;
+                let parent =
+                    parent.ok_or_else(|| contradiction("an upload has no parent backup"))?;
                 lease.pinned = parent.needs.clone();
             }
             once(&mut state.uploads, id, lease)?;
@@ -476,7 +477,9 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
         }
         Row::FormerAuthority(row) => {
             if state.authority.is_none() || state.authority_overlaps() {
-                return Err(contradiction("a former CA has no successor, or two former CAs are still trusted"));
+                return Err(contradiction(
+                    "a former CA has no successor, or two former CAs are still trusted",
+                ));
             }
             state.succession.former.push_back(Arc::new(succession::get_former(row)));
         }
@@ -484,17 +487,23 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             let party = succession::get_moved(row)?;
             let is_new = state.succession.moved.insert(party).is_none();
             if !is_new || !state.authority_overlaps() {
-                return Err(contradiction("a certificate is marked as migrated without a CA rotation"));
+                return Err(contradiction(
+                    "a certificate is marked as migrated without a CA rotation",
+                ));
             }
         }
         Row::Retention(row) => {
             if state.retention != Retention::default() || state.level < RETENTION_LEVEL {
-                return Err(contradiction("policies are duplicated or need a higher feature level"));
+                return Err(contradiction(
+                    "policies are duplicated or need a higher feature level",
+                ));
             }
             state.retention = retention::get_row(&row)?;
         }
         // `read` takes these itself.
-        Row::Point(_) | Row::End(_) => return Err(contradiction("unexpected row after the last row")),
+        Row::Point(_) | Row::End(_) => {
+            return Err(contradiction("unexpected row after the last row"));
+        }
     }
     Ok(())
 }

@@ -61,7 +61,9 @@ impl Speaker<'_> {
                     }
                 }
             }
-            Reason::Oldest(rule) => format!("oldest backup, kept while {} has unused slots", rule.as_str()),
+            Reason::Oldest(rule) => {
+                format!("oldest backup, kept while {} has unused slots", rule.as_str())
+            }
             Reason::Held(until) => {
                 format!("held until {}", self.time(until, "%Y-%m-%d %H:%M"))
             }
@@ -69,9 +71,7 @@ impl Speaker<'_> {
             Reason::BeforeShrinking => "the largest backup before the cluster shrank".to_owned(),
             Reason::Read(purpose) => format!("being read: {}", purpose.as_str()),
             Reason::StandsIn => "replaces a backup that has missing bundles".to_owned(),
-            Reason::Awaited => {
-                "a pending or recently withdrawn change would keep it".to_owned()
-            }
+            Reason::Awaited => "a pending or recently withdrawn change would keep it".to_owned(),
             Reason::NoPolicy => "no policy matches the cluster".to_owned(),
             Reason::Unrenewed => "held by its agent, which has not reported since".to_owned(),
             Reason::NoneWhole => "every backup of the cluster has missing bundles".to_owned(),
@@ -99,7 +99,11 @@ impl Speaker<'_> {
             Grade::Proved => "is complete",
             Grade::Unproved | Grade::Failed => "has no failed source",
         };
-        format!("{} (backup {}) {better} {period}", self.time(rival.committed, form), rival.sequence)
+        format!(
+            "{} (backup {}) {better} {period}",
+            self.time(rival.committed, form),
+            rival.sequence
+        )
     }
 
     fn period(&self, rule: Rule, time: LogTime) -> String {

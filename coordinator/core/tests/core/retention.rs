@@ -315,13 +315,13 @@ fn retention_a_state_whose_counts_are_wrong_is_refused() {
     let mut wrong = bytes.clone();
     wrong[at + 9] = 1;
     let error = codec::read_state(&mut &wrong[..]).unwrap_err().to_string();
-    assert!(error.contains("needs a bundle that is not there"), "{error}");
+    assert!(error.contains("needs a missing bundle"), "{error}");
     // A bundle's row that counts two points.
     let row = bytes.windows(32).position(|id| id == bundle("c5").as_bytes()).unwrap();
     let refused = (row..row + 100).filter(|at| bytes[*at] == 1).any(|at| {
         let mut wrong = bytes.clone();
         wrong[at] = 2;
-        codec::read_state(&mut &wrong[..]).is_err_and(|e| e.to_string().contains("its row counts"))
+        codec::read_state(&mut &wrong[..]).is_err_and(|e| e.to_string().contains("reference count"))
     });
     assert!(refused);
 }

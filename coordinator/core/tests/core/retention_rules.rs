@@ -73,9 +73,9 @@ fn retention_case_01_the_newest_of_each_day() {
     ]);
     let rules = [(Daily, 2)];
     assert_eq!(staying(&world, &rules, "UTC"), [5, 4]);
-    assert_eq!(why(&world, &rules, 4), "newest proved of Tuesday 3 March");
-    assert_eq!(why(&world, &rules, 3), "21:00 (point 4) is newer on the same day");
-    assert_eq!(why(&world, &rules, 2), "older than any rule reaches (daily: 2)");
+    assert_eq!(why(&world, &rules, 4), "newest complete backup of Tuesday 3 March");
+    assert_eq!(why(&world, &rules, 3), "21:00 (backup 4) is newer on the same day");
+    assert_eq!(why(&world, &rules, 2), "too old for every rule (daily: 2)");
 }
 
 #[test]
@@ -89,7 +89,10 @@ fn retention_case_03_the_last_proved_outlives_unproved_ones() {
     let times = ["2026-03-01T12:00", "2026-03-02T12:00?", "2026-03-03T12:00?", "2026-03-04T12:00?"];
     let world = history(&times);
     assert_eq!(staying(&world, &[(Last, 2)], "UTC"), [4, 3, 1]);
-    assert_eq!(why(&world, &[(Last, 2)], 1), "last proved of kubernetes; last proved of neuvector");
+    assert_eq!(
+        why(&world, &[(Last, 2)], 1),
+        "last complete backup of kubernetes; last complete backup of neuvector"
+    );
 }
 
 #[test]
@@ -97,7 +100,7 @@ fn retention_case_04_a_proved_point_stands_for_its_day() {
     let times = ["2026-03-01T09:00", "2026-03-01T12:00", "2026-03-01T21:00?", "2026-03-02T09:00"];
     let world = history(&times);
     assert_eq!(staying(&world, &[(Daily, 2)], "UTC"), [4, 2]);
-    assert_eq!(why(&world, &[(Daily, 2)], 3), "12:00 (point 2) is proved on the same day");
+    assert_eq!(why(&world, &[(Daily, 2)], 3), "12:00 (backup 2) is complete on the same day");
     // Where none is proved, one that nothing is known against.
     let times = ["2026-03-01T09:00?", "2026-03-01T12:00?", "2026-03-01T21:00!", "2026-03-02T09:00"];
     assert_eq!(staying(&history(&times), &[(Daily, 2)], "UTC"), [4, 2]);
@@ -127,8 +130,8 @@ fn retention_case_07_a_week_over_new_year_is_one() {
     let times = ["2026-12-27T12:00", "2026-12-31T12:00", "2027-01-01T12:00", "2027-01-04T12:00"];
     let (world, rules) = (history(&times), [(Weekly, 3)]);
     assert_eq!(staying(&world, &rules, "UTC"), [4, 3, 1]);
-    assert_eq!(why(&world, &rules, 3), "newest proved of week 53 of 2026");
-    assert_eq!(why(&world, &rules, 2), "1 January 12:00 (point 3) is newer in the same week");
+    assert_eq!(why(&world, &rules, 3), "newest complete backup of week 53 of 2026");
+    assert_eq!(why(&world, &rules, 2), "1 January 12:00 (backup 3) is newer in the same week");
     // Weeks end on Sunday night.
     let world = history(&["2027-01-02T12:00", "2027-01-03T23:59", "2027-01-04T00:00"]);
     assert_eq!(staying(&world, &[(Weekly, 2)], "UTC"), [3, 2]);
@@ -152,7 +155,10 @@ fn retention_case_10_the_oldest_stays_while_there_are_places() {
     let times = ["2026-03-10T12:00", "2026-03-31T12:00", "2026-04-15T12:00", "2026-04-20T12:00"];
     let world = history(&times);
     assert_eq!(staying(&world, &[(Monthly, 3)], "UTC"), [4, 2, 1]);
-    assert_eq!(why(&world, &[(Monthly, 3)], 1), "the oldest, while monthly has places left");
+    assert_eq!(
+        why(&world, &[(Monthly, 3)], 1),
+        "oldest backup, kept while monthly has unused slots"
+    );
     assert_eq!(staying(&world, &[(Monthly, 2)], "UTC"), [4, 2]);
     // Of the best proof there is.
     let times = ["2026-03-09T12:00?", "2026-03-10T12:00", "2026-03-31T12:00"];
@@ -198,7 +204,7 @@ fn retention_case_13_within_counts_from_the_newest_point() {
 fn retention_case_14_each_source_keeps_its_last_proved() {
     let world = history(&["2026-03-01T12:00", "2026-03-02T12:00!", "2026-03-03T12:00!"]);
     assert_eq!(staying(&world, &[(Last, 1)], "UTC"), [3, 1]);
-    assert_eq!(why(&world, &[(Last, 1)], 1), "last proved of neuvector");
+    assert_eq!(why(&world, &[(Last, 1)], 1), "last complete backup of neuvector");
 }
 
 #[test]

@@ -48,8 +48,8 @@ fn invariant_t1_frozen_time_ends_nothing_until_it_is_confirmed() {
     assert_eq!(finding.severity, Severity::Critical);
     assert_eq!(
         finding.message,
-        "the voters' clocks jumped 8760h 00m 00s ahead against elapsed time (nodes 2, 3); \
-         retention and the end of holds and leases are frozen"
+        "the voters' clocks jumped 8760h 00m 00s ahead relative to elapsed time (nodes 2, 3); \
+         pruning and the expiry of holds and leases are paused"
     );
 
     world.ok(Command::RaiseFinding(finding));
@@ -105,6 +105,6 @@ fn jumps_are_told_in_words() {
     assert_eq!(
         jump.message(),
         "the voters' clocks jumped 0h 05m 01s back since the last log entry, while every \
-         coordinator was stopped; retention and the end of holds and leases are frozen"
+         coordinator was stopped; pruning and the expiry of holds and leases are paused"
     );
 }
