@@ -134,7 +134,7 @@ pub enum HomeError {
 
 /// The way out of damaged durable state, in every message about it. A node that forgot a vote or
 /// an entry it had acknowledged must never come back under its old id.
-pub(crate) const REJOIN: &str = "remove this node from the fleet and rejoin it as a new node, with a new ID and an empty data \
+pub(crate) const REJOIN: &str = "remove this node from the fleet, then rejoin as a new node, with a new ID and an empty data \
      directory; you can keep its bundles for `export`";
 
 impl HomeError {

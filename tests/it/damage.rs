@@ -76,7 +76,7 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
     let data = fleet.node(3).data().to_owned();
     let kept = Kept::of(&data);
     let log = data.join("log");
-    let rejoin = "rejoin it as a new node";
+    let rejoin = "rejoin as a new node";
     let mut problems = Problems::default();
 
     // A byte of the log that was acknowledged.

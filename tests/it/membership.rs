@@ -134,7 +134,7 @@ async fn membership_a_wiped_node_comes_back_as_a_new_one() {
     // Under its old id it may not vote again.
     fleet.node_mut(3).start();
     let last = ended(&mut fleet, 3).await;
-    assert!(last.contains("rejoin it as a new node"), "{last}");
+    assert!(last.contains("rejoin as a new node"), "{last}");
 
     let cli = fleet.admin_cli();
     // Two voters of which both must have every bundle, until the new one is there.

@@ -69,7 +69,7 @@ fn log_damage_at_any_byte_before_the_marker_is_refused_with_file_offset_and_reme
             assert_eq!(error.code(), Code::Damaged);
             assert!(text.contains(&*path.to_string_lossy()), "{text}");
             assert!(text.contains("at byte"), "{text}");
-            assert!(text.contains("rejoin it as a new node"), "{text}");
+            assert!(text.contains("rejoin as a new node"), "{text}");
         }
     }
     assert_eq!(reopen(&disk).unwrap(), content);

@@ -108,7 +108,7 @@ fn snapshots_a_damaged_newest_one_refuses_when_the_log_begins_after_the_one_befo
             assert!(matches!(error, SnapshotError::Unrecoverable { .. }), "{attempt}: {text}");
             assert_eq!(error.code(), Code::Damaged);
             assert!(text.contains(&*newest.to_string_lossy()), "{text}");
-            assert!(text.contains("rejoin it as a new node"), "{text}");
+            assert!(text.contains("rejoin as a new node"), "{text}");
         }
     }
 }
