@@ -62,16 +62,13 @@ pub enum ExportError {
         source: std::io::Error,
     },
     /// There is a file of that name; exports are never overwritten.
-    #[error(
-        "{} already exists: choose another name, or remove it yourself",
-        crate::shown::path(path)
-    )]
+    #[error("{} already exists; choose another name, or remove the file", crate::shown::path(path))]
     Exists {
         /// The file.
         path: PathBuf,
     },
     /// Some other file.
-    #[error("{} is no strongroom export: {what}", crate::shown::path(path))]
+    #[error("{} is not a strongroom export: {what}", crate::shown::path(path))]
     NotAnExport {
         /// The file.
         path: PathBuf,
@@ -79,7 +76,10 @@ pub enum ExportError {
         what: &'static str,
     },
     /// Of a newer program.
-    #[error("{} has export version {found}: use a newer strongroom", crate::shown::path(path))]
+    #[error(
+        "{} has the unsupported export version {found}; upgrade strongroom",
+        crate::shown::path(path)
+    )]
     Version {
         /// The file.
         path: PathBuf,
@@ -88,7 +88,7 @@ pub enum ExportError {
     },
     /// Its end is missing.
     #[error(
-        "the export {} is cut short ({bytes} bytes): copy it again from where it was whole",
+        "the export {} is truncated ({bytes} bytes); copy it again from an intact source",
         crate::shown::path(path)
     )]
     CutShort {
@@ -108,7 +108,7 @@ pub enum ExportError {
         what: &'static str,
     },
     /// A bundle in it is not what it should be.
-    #[error("the export {}: bundle {id}: {source}", crate::shown::path(path))]
+    #[error("cannot read the export {}: bundle {id}: {source}", crate::shown::path(path))]
     Bundle {
         /// The file.
         path: PathBuf,

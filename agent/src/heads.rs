@@ -31,8 +31,8 @@ pub enum HeadsError {
     },
     /// Not what this program writes.
     #[error(
-        "the pin store {} is damaged ({source}): put a copy of it in its place, or move it away to go \
-         on; what it knew is then learnt anew, and until then nobody can tell an old state from a new one",
+        "the pin store {} is damaged ({source}). Replace it with a copy, or move it away to continue. \
+         Without it, this machine cannot detect a rollback until it has seen each cluster again",
         crate::shown::path(path)
     )]
     Damaged {
@@ -43,7 +43,7 @@ pub enum HeadsError {
     },
     /// Of a newer program.
     #[error(
-        "the pin store {} has version {found}: use a newer strongroom",
+        "the pin store {} has the unsupported version {found}; upgrade strongroom",
         crate::shown::path(path)
     )]
     Version {
@@ -54,8 +54,8 @@ pub enum HeadsError {
     },
     /// Another key is pinned already.
     #[error(
-        "cluster {name} is pinned to signing key {pinned}, not {offered}: if its agent was set \
-         up anew, remove its entry from the pin store yourself"
+        "cluster {name} is pinned to signing key {pinned}, not {offered}. If its agent was set up again, \
+         remove the cluster's entry from the pin store (pins.json)"
     )]
     OtherKey {
         /// The cluster's name.
@@ -67,8 +67,8 @@ pub enum HeadsError {
     },
     /// The name stands for another cluster than before.
     #[error(
-        "the name {name} stood for cluster {known} before and is now said to be {offered}: \
-         another cluster's data is being served; ask another coordinator"
+        "the name {name} belonged to cluster {known}, but the coordinator now serves data of cluster \
+         {offered} under it; try another coordinator"
     )]
     OtherCluster {
         /// The name.
@@ -181,7 +181,7 @@ impl KnownHeads {
         }
         let stored: Stored = serde_json::from_slice(&bytes).map_err(damaged)?;
         if !checked_text::is_whole(&bytes) {
-            return Err(damaged(serde::de::Error::custom("its checksum does not fit")));
+            return Err(damaged(serde::de::Error::custom("checksum mismatch")));
         }
         if stored.version != VERSION {
             return Err(HeadsError::Version { path: path.to_owned(), found: stored.version });

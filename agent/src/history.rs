@@ -203,7 +203,7 @@ fn list(info: &PointInfo, parts: &HashMap<BundleId, Result<Part, String>>) -> Re
         Some(base) => {
             let base = part(base)?;
             if !base.claims.base.is_zero() {
-                return Err("its base is no full manifest".to_owned());
+                return Err("its base is not a full manifest".to_owned());
             }
             metadata = base.metadata.clone();
             if !own.metadata.is_empty() {

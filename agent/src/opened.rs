@@ -90,18 +90,16 @@ pub enum PointError {
         source: Box<OpenError>,
     },
     /// Manifest and base do not fit together.
-    #[error("the manifest and its base do not fit together: {0}")]
+    #[error("the incremental manifest does not match its base: {0}")]
     Merge(#[from] ManifestError),
     /// The store's description and the signed bytes contradict each other.
-    #[error("the point is described as something else than what was signed: {what}")]
+    #[error("the backup's metadata does not match its signed contents: {what}")]
     Contradiction {
         /// What differs.
         what: &'static str,
     },
     /// The keyring's signing key did not sign the point.
-    #[error(
-        "the point is signed by {signer}, but its own key bundle holds the signing key {keyring}"
-    )]
+    #[error("the backup is signed by {signer}, but its key bundle holds the signing key {keyring}")]
     StrangeSigner {
         /// Fingerprint of who signed.
         signer: KeyFingerprint,
@@ -188,7 +186,7 @@ impl OpenedPoint {
         // What is signed decides; what the file says of itself has to agree.
         let safety_file = is_safety_manifest(&opened.manifest);
         if safety_file != store.is_safety_file() {
-            let what = "a safety file and a recovery point are not the same";
+            let what = "one describes a safety file and the other a backup";
             return Err(PointError::Contradiction { what });
         }
         let manifest_sequence = opened.manifest.sequence;
@@ -374,7 +372,10 @@ impl OpenedPoint {
 
     /// One secret of the key bundle.
     pub(crate) fn secret(&self, id: &BlobId) -> Result<&[u8], PointError> {
-        self.secrets.get(id).ok_or(OpenError::MissingSecret(*id)).map_err(opening("the key bundle"))
+        self.secrets
+            .get(id)
+            .ok_or(OpenError::MissingSecret(*id))
+            .map_err(opening("cannot read the key bundle"))
     }
 
     /// Fetches and opens blobs, and hands each to `work` on a blocking thread, in no order.
@@ -433,13 +434,13 @@ impl OpenedPoint {
             match opened {
                 Ok(plains) => break plains,
                 Err(error) if error.code() == Code::Damaged && tries < COPIES_TRIED_MAX => {
-                    tracing::warn!(bundle = %range.bundle, "a copy is damaged: reading another");
+                    tracing::warn!(bundle = %range.bundle, "a copy of the bundle is damaged; reading another copy");
                     tries += 1;
                     self.store.suspect(range.bundle).await;
                     bytes =
                         read_all(&*self.store, range.bundle, range.offset, range.length).await?;
                 }
-                Err(error) => return Err(opening("a config bundle")(error)),
+                Err(error) => return Err(opening("cannot read a data bundle")(error)),
             }
         };
         let blobs = Arc::into_inner(range).map(|range| range.blobs).unwrap_or_default();
@@ -464,7 +465,8 @@ async fn read_manifest(
     expect: &Expect,
 ) -> Result<OpenedManifest, PointError> {
     let bytes = read_small(&**store, id, BundleKind::Manifest).await?;
-    bundle::open_manifest(&bytes, keyring, &expect.with_id(id)).map_err(opening("the manifest"))
+    bundle::open_manifest(&bytes, keyring, &expect.with_id(id))
+        .map_err(opening("cannot read the manifest"))
 }
 
 /// The keys of a point, and who signed them.
@@ -495,12 +497,14 @@ pub(crate) fn unlock(
     let expect = Expect { signer: pinned, ..Expect::of(info.fleet, info.cluster) };
     let wraps = opener
         .open(wraps, &expect.with_id(info.wraps))
-        .map_err(opening("the wraps of the key bundle"))?;
+        .map_err(opening("cannot decrypt the backup"))?;
     if wraps.names.key_bundle != info.key_bundle {
-        return Err(PointError::Contradiction { what: "its wraps open another key bundle" });
+        return Err(PointError::Contradiction {
+            what: "the wrapped keys belong to another key bundle",
+        });
     }
     let keys = bundle::open_key_bundle(keys, &wraps.content_key, &expect.with_id(info.key_bundle))
-        .map_err(opening("the key bundle"))?;
+        .map_err(opening("cannot read the key bundle"))?;
     let signer = keys.file.header.header().signer;
     let keyring_signer = keys.keyring.signing_key().public();
     if signer != keyring_signer {
@@ -551,18 +555,18 @@ impl Claims {
         signer: &SigningPublicKey,
     ) -> Result<(), PointError> {
         let contradiction = |what| Err(PointError::Contradiction { what });
-        info.check_manifest(self.sequence, signer).map_err(opening("the manifest"))?;
+        info.check_manifest(self.sequence, signer).map_err(opening("cannot read the manifest"))?;
         if self.key_bundle != info.key_bundle {
-            return contradiction("its manifest names another key bundle");
+            return contradiction("the manifest refers to another key bundle");
         }
         if self.lineage != info.lineage {
-            return contradiction("its manifest is of another lineage");
+            return contradiction("the manifest belongs to another key lineage");
         }
         if (!self.base.is_zero()).then_some(self.base) != info.base {
-            return contradiction("its manifest names another base");
+            return contradiction("the manifest refers to another base manifest");
         }
         if !info.is_unchanged() && self.created != info.taken_ms {
-            return contradiction("it was taken at another time");
+            return contradiction("the timestamps differ");
         }
         Ok(())
     }
@@ -575,7 +579,7 @@ pub(crate) fn check_head(
     offered: SeenHead,
     offered_as: Offered,
 ) -> Result<Option<Freshness>, PointError> {
-    let rollback = opening("the newest point");
+    let rollback = opening("cannot verify the newest backup");
     let Some(seen) = seen else {
         return Ok((offered_as != Offered::Exactly).then_some(Freshness::Unproven));
     };
@@ -605,7 +609,7 @@ pub(crate) fn check_head(
 }
 
 fn rollback_of(known: Sequence, offered: Sequence) -> PointError {
-    opening("the newest point")(OpenError::Rollback { known, offered })
+    opening("cannot verify the newest backup")(OpenError::Rollback { known, offered })
 }
 
 #[cfg(test)]

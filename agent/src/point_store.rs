@@ -278,15 +278,14 @@ pub enum StoreError {
     #[error(transparent)]
     Api(#[from] ApiError),
     /// The fleet's answer makes no sense.
-    #[error("the fleet answered with something that is no id: {0}")]
+    #[error("the coordinator returned an invalid ID: {0}")]
     Answer(#[from] ParseIdError),
     /// The fleet's answer names a cluster as none can be named.
-    #[error("the fleet answered with a name that no cluster can have: {0}")]
+    #[error("the coordinator returned an invalid cluster name: {0}")]
     Name(#[from] PointNameError),
     /// Not what was asked for.
     #[error(
-        "another point than asked for was answered: {asked} was asked for, {answered} came; ask \
-         another coordinator"
+        "the coordinator returned backup {answered}, but the request was for {asked}; try another coordinator"
     )]
     OtherPoint {
         /// What was asked for.
@@ -307,16 +306,16 @@ pub enum StoreError {
         sequence: Sequence,
     },
     /// The signature of an unchanged point's statement is none.
-    #[error("the fleet answered with a statement's signature that is not 64 bytes long")]
+    #[error("the coordinator returned a statement whose signature is not 64 bytes long")]
     Statement,
     /// Not confirmed by a quorum (invariant R4).
-    #[error("the coordinator answered from its own state, unconfirmed, which was not asked for")]
+    #[error("the coordinator returned a response that no quorum confirmed")]
     Stale,
     /// The point does not list the bundle.
-    #[error("bundle {0} is needed, but the point does not list it")]
+    #[error("bundle {0} is needed, but the backup does not list it")]
     NotListed(BundleId),
     /// Another number of bytes than was asked for.
-    #[error("bundle {id} ended after {found} bytes where {expected} were expected")]
+    #[error("bundle {id} ended after {found} bytes; expected {expected}")]
     Length {
         /// The bundle.
         id: BundleId,
@@ -326,7 +325,7 @@ pub enum StoreError {
         found: u64,
     },
     /// Larger than anything of its kind that this program would hold in memory.
-    #[error("the {kind} bundle {id} is {bytes} bytes, more than this program takes: {limit}")]
+    #[error("the {kind} bundle {id} has {bytes} bytes, which exceeds the limit of {limit}")]
     TooLarge {
         /// The bundle.
         id: BundleId,
@@ -392,7 +391,8 @@ pub trait PointStore: Send + Sync + 'static {
 
     /// Has nobody delete the point before a moment of the fleet's time. Only a fleet can.
     fn hold(&self, _until: LogTime) -> BoxFuture<'_, Result<(), StoreError>> {
-        let refused = ApiError::new(Code::InvalidArgument, "only a fleet can hold a point");
+        let refused =
+            ApiError::new(Code::InvalidArgument, "only backups stored by coordinators can be held");
         Box::pin(async move { Err(refused.into()) })
     }
 
@@ -428,7 +428,7 @@ pub(crate) async fn read_whole(
         if BundleId::of(&found) == id || tries == COPIES_TRIED_MAX {
             return Ok(found);
         }
-        tracing::warn!(bundle = %id, "a copy is damaged: reading another");
+        tracing::warn!(bundle = %id, "a copy of the bundle is damaged; reading another copy");
         tries += 1;
         drop(stream);
         store.suspect(id).await;
@@ -451,7 +451,7 @@ pub async fn read_small(
         if BundleId::of(&found) == id {
             break;
         }
-        tracing::warn!(bundle = %id, "a copy is damaged: reading another");
+        tracing::warn!(bundle = %id, "a copy of the bundle is damaged; reading another copy");
         store.suspect(id).await;
         found = read_all(store, id, 0, bytes).await?;
     }

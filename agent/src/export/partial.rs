@@ -46,7 +46,7 @@ pub(super) fn salvage(path: &Path) -> Result<(Contents, Damage), ExportError> {
         if let Some(what) = foreign(&file) {
             return ExportError::NotAnExport { path: path.to_owned(), what };
         }
-        let (path, what) = (path.to_owned(), "is damaged: nothing can be found without it");
+        let (path, what) = (path.to_owned(), "is corrupt, and no item can be located without it");
         ExportError::Damaged { path, entry: POINT_NAME.to_owned(), what }
     })?;
     // In the order in which they were written.
@@ -89,7 +89,7 @@ pub(super) fn salvage(path: &Path) -> Result<(Contents, Damage), ExportError> {
     let info = contents.point();
     let opens = [Some(info.wraps), Some(info.key_bundle), Some(info.manifest), info.base];
     if let Some(id) = opens.into_iter().flatten().find(|id| damage.bundles.contains(id)) {
-        let what = "is damaged, without which nothing in the file can be opened";
+        let what = "is corrupt, and no item can be decrypted without it";
         return Err(ExportError::Damaged { path: path.to_owned(), entry: bundle_name(id), what });
     }
     Ok((contents, damage))

@@ -80,10 +80,10 @@ impl Contents {
         let places = Places::find(path, &file, file_bytes)?;
         let text = read_text(path, &file, POINT_NAME, places.point)?;
         let stranger = |what| ExportError::NotAnExport { path: path.to_owned(), what };
-        let head: Head =
-            serde_json::from_slice(&text).map_err(|_| stranger("its point.json is not ours"))?;
+        let head: Head = serde_json::from_slice(&text)
+            .map_err(|_| stranger("its point.json has an unknown format"))?;
         if head.format != FORMAT {
-            return Err(stranger("its point.json is not ours"));
+            return Err(stranger("its point.json has an unknown format"));
         }
         let damaged = |what| ExportError::Damaged {
             path: path.to_owned(),
@@ -91,13 +91,13 @@ impl Contents {
             what,
         };
         if head.version != VERSION {
-            return Err(damaged("names a version that it was not written in"));
+            return Err(damaged("has an incorrect version number"));
         }
         let description: Description =
             serde_json::from_slice(&text).map_err(|_| damaged("cannot be read"))?;
         // It becomes part of file names, and nobody signed it.
         check_cluster_name(&description.point.cluster_name)
-            .map_err(|_| damaged("names a cluster as none can be named"))?;
+            .map_err(|_| damaged("has an invalid cluster name"))?;
         let Places { point, sums, bundles } = places;
         Ok(Self { path: path.to_owned(), file, file_bytes, description, point, sums, bundles })
     }
@@ -119,9 +119,7 @@ impl Contents {
             let expect = Expect::anything().with_id(*id);
             let verified = match bundle::verify_file(reader, &expect) {
                 Err(error) if error.code() == Code::UnsupportedVersion && !self.is_whole(*id) => {
-                    return Err(
-                        self.damaged(&bundle_name(*id), "holds other bytes than its name says")
-                    );
+                    return Err(self.damaged(&bundle_name(*id), "does not match its checksum"));
                 }
                 verified => verified.map_err(failed)?,
             };
@@ -152,17 +150,17 @@ impl Contents {
             match self.bundles.get(&entry.id) {
                 None => return Err(self.damaged(&name, "is missing")),
                 Some(place) if place.bytes != entry.bytes => {
-                    return Err(self.damaged(&name, "has another length than point.json says"));
+                    return Err(self.damaged(&name, "does not have the size listed in point.json"));
                 }
                 Some(_) => expected.push_str(&format!("{}  {name}\n", entry.id)),
             }
         }
         if self.bundles.len() != listed.len() {
-            return Err(self.damaged("bundles", "holds more than point.json lists"));
+            return Err(self.damaged("bundles", "contains files that point.json does not list"));
         }
         let sums = read_text(&self.path, &self.file, SUMS_NAME, self.sums)?;
         if sums != expected.as_bytes() {
-            return Err(self.damaged(SUMS_NAME, "does not fit what is there"));
+            return Err(self.damaged(SUMS_NAME, "does not match the archive's contents"));
         }
         Ok(())
     }
@@ -204,11 +202,11 @@ pub(super) fn require_known(path: &Path, file: &File, file_bytes: u64) -> Result
 const FOREIGN: &str = "it does not begin with point.json";
 /// How files begin that were packed on their way.
 const PACKED: [(&[u8], &str); 5] = [
-    (b"\x1f\x8b", "it is packed with gzip: unpack it with gunzip"),
-    (b"\x28\xb5\x2f\xfd", "it is packed with zstd: unpack it with unzstd"),
-    (b"\xfd7zXZ", "it is packed with xz: unpack it with unxz"),
-    (b"BZh", "it is packed with bzip2: unpack it with bunzip2"),
-    (b"PK\x03\x04", "it is packed with zip: unpack it with unzip"),
+    (b"\x1f\x8b", "it is compressed with gzip; decompress it with gunzip"),
+    (b"\x28\xb5\x2f\xfd", "it is compressed with zstd; decompress it with unzstd"),
+    (b"\xfd7zXZ", "it is compressed with xz; decompress it with unxz"),
+    (b"BZh", "it is compressed with bzip2; decompress it with bunzip2"),
+    (b"PK\x03\x04", "it is a zip archive; extract it with unzip"),
 ];
 
 /// Why a file is none of ours, unless it begins with the name of what describes a point, as far as it goes.
@@ -252,11 +250,12 @@ impl Places {
         let mut bundles = BTreeMap::new();
         let mut end = 0;
         let mut archive = tar::Archive::new(file);
-        let entries = archive.entries_with_seek().map_err(|_| stranger("it is no tar"))?;
+        let entries =
+            archive.entries_with_seek().map_err(|_| stranger("it is not a tar archive"))?;
         for entry in entries {
             // A header that is there and wrong is damage; one that is not there, a cut.
             let entry = entry.map_err(|_| match point {
-                None => stranger("it is no tar"),
+                None => stranger("it is not a tar archive"),
                 Some(_) if file_bytes < end + BLOCK_BYTES => cut(),
                 Some(_) => damaged("a header", "cannot be read"),
             })?;
@@ -271,7 +270,7 @@ impl Places {
                 return Err(stranger(FOREIGN));
             }
             if sums.is_some() {
-                return Err(damaged(&name, "stands behind the sums"));
+                return Err(damaged(&name, "comes after the checksum file"));
             }
             if name == POINT_NAME && point.is_none() {
                 point = Some(place);
@@ -279,13 +278,13 @@ impl Places {
                 sums = Some(place);
             } else if let Some(id) = name.strip_prefix("bundles/").and_then(|id| id.parse().ok()) {
                 if bundles.insert(id, place).is_some() {
-                    return Err(damaged(&name, "is there twice"));
+                    return Err(damaged(&name, "appears twice"));
                 }
             } else {
-                return Err(damaged(&name, "does not belong here"));
+                return Err(damaged(&name, "is not expected in an export"));
             }
         }
-        let point = point.ok_or_else(|| stranger("it is an empty tar"))?;
+        let point = point.ok_or_else(|| stranger("it is an empty tar archive"))?;
         let sums = sums.ok_or_else(cut)?;
         if file_bytes < end + END_BYTES {
             return Err(cut());
@@ -293,7 +292,7 @@ impl Places {
         let mut zeros = [0; END_BYTES as usize];
         file.read_exact_at(&mut zeros, end).map_err(|_| cut())?;
         if file_bytes > end + END_BYTES || zeros.iter().any(|byte| *byte != 0) {
-            return Err(damaged("its end", "is not that of a tar"));
+            return Err(damaged("its end", "is not a valid end-of-archive marker"));
         }
         Ok(Self { point, sums, bundles })
     }

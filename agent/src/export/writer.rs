@@ -200,7 +200,7 @@ impl ExportWriter {
             return Err(ExportError::Damaged {
                 path: self.partial.clone(),
                 entry: name.to_owned(),
-                what: "ended too early",
+                what: "is truncated",
             });
         }
         Ok(())

@@ -222,7 +222,7 @@ fn of_file(file: &Differing) -> Told {
 /// An older and a newer size.
 pub(super) fn sizes([old, new]: [u64; 2]) -> String {
     match old == new {
-        true => format!("{} both", ByteCount::new(new)),
+        true => format!("same size, {}", ByteCount::new(new)),
         false => format!("{} -> {}", ByteCount::new(old), ByteCount::new(new)),
     }
 }
@@ -245,7 +245,11 @@ pub(super) fn of_texts(old: &str, new: &str) -> Vec<String> {
                 ChangeTag::Equal => ' ',
             };
             let text = change.value();
-            let end = if is_end_other && change.missing_newline() { " [no line end]" } else { "" };
+            let end = if is_end_other && change.missing_newline() {
+                " [no newline at end of file]"
+            } else {
+                ""
+            };
             lines.push(format!("{sign} {}{end}", text.strip_suffix('\n').unwrap_or(text)));
         }
     }

@@ -124,10 +124,10 @@ impl<'a> Reader<'a> {
                 Err(
                     OpenError::UnknownDek(_) | OpenError::Header(HeaderError::WrongSigner { .. }),
                 ) => {}
-                opened => return opened.map_err(opening("the manifest")),
+                opened => return opened.map_err(opening("cannot read the manifest")),
             }
         }
-        open(self.keys_of(info).await?).await?.map_err(opening("the manifest"))
+        open(self.keys_of(info).await?).await?.map_err(opening("cannot read the manifest"))
     }
 
     /// Keys of which `has` is true: any that are known, or else the point's own.
@@ -200,7 +200,7 @@ impl<'a> Reader<'a> {
     async fn secret(&self, info: &PointInfo, id: &BlobId) -> Result<Content, PointError> {
         let keys = self.keys_with(info, |keys| keys.secrets.get(id).is_some()).await?;
         let secret = keys.secrets.get(id).ok_or(OpenError::MissingSecret(*id));
-        Ok(secret.map_err(opening("the key bundle"))?.to_vec().into())
+        Ok(secret.map_err(opening("cannot read the key bundle"))?.to_vec().into())
     }
 
     async fn open_range(
@@ -228,11 +228,11 @@ impl<'a> Reader<'a> {
             });
             match opened.await? {
                 Err(error) if error.code() == Code::Damaged && tries < COPIES_TRIED_MAX => {
-                    tracing::warn!(bundle = %range.bundle, "a copy is damaged: reading another");
+                    tracing::warn!(bundle = %range.bundle, "a copy of the bundle is damaged; reading another copy");
                     tries += 1;
                     store.suspect(range.bundle).await;
                 }
-                opened => return opened.map_err(opening("a config bundle")),
+                opened => return opened.map_err(opening("cannot read a data bundle")),
             }
         }
     }

@@ -136,7 +136,7 @@ pub async fn tell(all: &[Comparison<'_>], detail: Detail) -> Result<Vec<Vec<Told
         let Some(rest) = left.checked_sub(job.all_bytes()) else {
             let limit = ByteCount::new(ALL_BYTES_MAX);
             for task in job.tasks.iter().filter(|task| task.is_compared) {
-                let note = format!("not read: more than {limit} differs, ask for less at a time");
+                let note = format!("not compared: more than {limit} changed; select fewer items");
                 told[job.number][task.place].note = Some(note);
             }
             continue;
@@ -199,7 +199,7 @@ fn plan<'a>(
         let reads_home = detail.has_homes && telling.home_reads && pair.item.size <= TEXT_BYTES_MAX;
         if let Some((_, name, item)) = large {
             told.note =
-                Some(format!("{name} is too large to look into, {}", ByteCount::new(item.size)));
+                Some(format!("{name} is too large to compare ({})", ByteCount::new(item.size)));
         } else if is_compared || reads_home {
             let task = Task { place, pair, is_key, is_compared };
             let bytes = task.needs().map(|(_, item)| item.size).sum();
@@ -240,14 +240,15 @@ fn outline(pair: &Pair, is_told: bool, is_key: bool, is_of_server: bool) -> (Tol
         ItemKind::Record if old.kind != new.kind => (Told::default(), false),
         ItemKind::Record if is_told => (Told::default(), true),
         ItemKind::Record if new.key.path.is_empty() => (bare(Likeness::Restless), false),
-        ItemKind::Record => said(Likeness::Differs, "what it holds differs (hidden)"),
+        ItemKind::Record => said(Likeness::Differs, "value differs (hidden)"),
         _ if !old.kind.is_bytes() || !new.kind.is_bytes() => (Told::default(), false),
         _ if is_of_server && is_snapshot(new) => {
-            said(Likeness::Restless, "a snapshot, which no two backups have alike")
+            said(Likeness::Restless, "snapshot file, which differs in every backup")
         }
-        _ if is_sealed && largest > COMPARED_BYTES_MAX => {
-            said(Likeness::Unknown, &format!("not compared: under other keys, and large, {sizes}"))
-        }
+        _ if is_sealed && largest > COMPARED_BYTES_MAX => said(
+            Likeness::Unknown,
+            &format!("not compared: large, and encrypted with different keys; {sizes}"),
+        ),
         _ if is_sealed => (bare(Likeness::Unknown), true),
         _ if is_key && !is_told => said(Likeness::Differs, HIDDEN),
         _ if largest > TEXT_BYTES_MAX => (too_large(old.size, new.size), false),
@@ -256,7 +257,7 @@ fn outline(pair: &Pair, is_told: bool, is_key: bool, is_of_server: bool) -> (Tol
 }
 
 fn too_large(old: u64, new: u64) -> Told {
-    let note = format!("content differs, too large for lines, {}", sizes([old, new]));
+    let note = format!("content differs, too large for a line diff; {}", sizes([old, new]));
     Told::noted(Likeness::Differs, note)
 }
 
@@ -306,7 +307,7 @@ async fn run(jobs: &[Job<'_>], detail: Detail, all: &mut [Vec<Told>]) -> Result<
                 Ok(own) => own,
                 Err((sequence, why)) => {
                     if task.is_compared {
-                        told.note = Some(format!("not read from point {sequence}: {why}"));
+                        told.note = Some(format!("cannot read it from backup {sequence}: {why}"));
                         told.unread = Some((sequence, why));
                     }
                     continue;

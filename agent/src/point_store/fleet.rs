@@ -46,14 +46,15 @@ impl FleetPointStore {
         purpose: ReadPurpose,
     ) -> Result<Self, StoreError> {
         let response = get_point(&client, cluster, selector).await?;
-        let missing =
-            |what: &str| ApiError::new(Code::Internal, format!("the fleet's answer has no {what}"));
+        let missing = |what: &str| {
+            ApiError::new(Code::Internal, format!("the coordinator's response has no {what}"))
+        };
         let fleet = FleetId::from_slice(&response.fleet_id)?;
         let expected = client.fleet();
         if fleet != expected {
             return Err(ApiError::new(
                 Code::WrongFleet,
-                format!("the fleet answers as {fleet}, this certificate is of {expected}"),
+                format!("the coordinator belongs to fleet {fleet}, but this certificate is for fleet {expected}"),
             )
             .into());
         }
@@ -61,13 +62,19 @@ impl FleetPointStore {
             return Err(StoreError::Stale);
         }
         let about = response.cluster.ok_or_else(|| missing("cluster"))?;
-        let info = PointInfo::from_wire(fleet, response.point.ok_or_else(|| missing("point"))?)?;
+        let info = PointInfo::from_wire(fleet, response.point.ok_or_else(|| missing("backup"))?)?;
         if ClusterId::from_slice(&about.cluster_id)? != info.cluster {
-            return Err(missing("point of the cluster it names").into());
+            return Err(missing("backup of the requested cluster").into());
         }
         if info.cluster_name != cluster || !selector.is_met_by(&info) {
             return Err(StoreError::OtherPoint {
-                asked: format!("{cluster}, {selector:?}"),
+                asked: match selector {
+                    PointSelector::Newest => format!("the newest backup of {cluster}"),
+                    PointSelector::At(_) => {
+                        format!("a backup of {cluster} at or before a given time")
+                    }
+                    PointSelector::Sequence(sequence) => format!("{cluster}@{sequence}"),
+                },
                 answered: format!("{}@{}", info.cluster_name, info.sequence),
             });
         }
@@ -105,7 +112,7 @@ async fn get_point(
         stale: false,
     };
     client
-        .call("finding the recovery point", |channel| {
+        .call("finding the backup", |channel| {
             let request = request.clone();
             async move { CatalogClient::new(channel).get_point(request).await }
         })
@@ -125,7 +132,7 @@ pub(crate) async fn hold(
         sequence: point.get(),
         until_ms: until.as_millis(),
     };
-    let held = client.call("holding the point", |channel| {
+    let held = client.call("placing a hold on the backup", |channel| {
         let request = request.clone();
         async move { ActsClient::new(channel).hold_point(request).await }
     });
@@ -162,7 +169,7 @@ impl PointStore for FleetPointStore {
             let mut stream = self.read(bundle, 0, 0);
             while let Some(chunk) = stream.next().await {
                 if let Err(error) = chunk {
-                    tracing::warn!(%bundle, %error, "a suspected bundle could not be read whole");
+                    tracing::warn!(%bundle, %error, "cannot finish reading a bundle that may be damaged");
                     return;
                 }
             }
@@ -209,7 +216,7 @@ impl Reading<'_> {
                     });
                 }
                 Err(error) if error.is_retryable() && self.fruitless < FRUITLESS_TRIES_MAX => {
-                    tracing::debug!(bundle = %self.bundle, %error, "reading elsewhere");
+                    tracing::debug!(bundle = %self.bundle, %error, "retrying the read on another coordinator");
                     self.fruitless += 1;
                     self.stream = None;
                     self.store.client.turn();
@@ -229,7 +236,9 @@ impl Reading<'_> {
     }
 
     async fn try_next(&mut self) -> Result<Bytes, ApiError> {
-        let silent = |_| ApiError::new(Code::DeadlineExceeded, "a coordinator went silent");
+        let silent = |_| {
+            ApiError::new(Code::DeadlineExceeded, "timed out waiting for data from a coordinator")
+        };
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
@@ -249,16 +258,22 @@ impl Reading<'_> {
         let message =
             tokio::time::timeout(SILENCE_MAX, stream.message()).await.map_err(silent)??;
         let message = message.ok_or_else(|| {
-            ApiError::new(Code::Unavailable, "a coordinator ended a bundle early")
+            ApiError::new(
+                Code::Unavailable,
+                "a coordinator closed the stream before the end of the bundle",
+            )
         })?;
         let end = *self.end.get_or_insert(message.total_bytes);
         let left = usize::try_from(end.saturating_sub(self.offset)).unwrap_or(usize::MAX);
         if message.data.len() > left {
-            return Err(ApiError::new(Code::Damaged, "a coordinator sent more than was asked for"));
+            return Err(ApiError::new(
+                Code::Damaged,
+                "a coordinator sent more data than requested",
+            ));
         }
         if message.data.is_empty() && left > 0 {
             // Taken for progress, it could go on for ever.
-            return Err(ApiError::new(Code::Unavailable, "a coordinator sent an empty part"));
+            return Err(ApiError::new(Code::Unavailable, "a coordinator sent an empty chunk"));
         }
         Ok(message.data)
     }

@@ -74,7 +74,7 @@ impl ReadLease {
             lease_id: self.held.id(),
         };
         let ended = client
-            .call("ending the read lease", |channel| {
+            .call("releasing the read lease", |channel| {
                 let request = request.clone();
                 async move { CatalogClient::new(channel).end_read_lease(request).await }
             })
@@ -83,7 +83,7 @@ impl ReadLease {
             // Not before: whoever is interrupted while this is under way gives it back once more.
             Ok(_) => self.is_given_back.store(true, Ordering::Relaxed),
             // The bytes read are not worse for it.
-            Err(error) => tracing::warn!(%error, "the read lease could not be ended"),
+            Err(error) => tracing::warn!(%error, "cannot release the read lease"),
         }
     }
 }
@@ -117,7 +117,7 @@ impl Held {
                 kept => kept,
             };
             if let Err(error) = kept {
-                tracing::warn!(code = %error.code(), %error, "the read lease is not renewed yet");
+                tracing::warn!(code = %error.code(), %error, "cannot renew the read lease; retrying");
             }
         }
     }
@@ -150,7 +150,7 @@ async fn open(
     let write_id = Some(client.next_write_id());
     let request = v1::OpenReadLeaseRequest { write_id, ..request.clone() };
     client
-        .call("taking a read lease", |channel| {
+        .call("acquiring a read lease", |channel| {
             let request = request.clone();
             async move { CatalogClient::new(channel).open_read_lease(request).await }
         })

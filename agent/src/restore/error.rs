@@ -19,7 +19,7 @@ pub enum RestoreError {
     #[error(transparent)]
     Point(#[from] PointError),
     /// A target does not know what to do.
-    #[error("a target of the kind {target} knows no `{}`: nothing was changed", policy.as_str())]
+    #[error("the {target} target does not support --on-conflict {}; nothing was changed", policy.as_str())]
     UnknownPolicy {
         /// What was asked for.
         policy: Policy,
@@ -27,14 +27,12 @@ pub enum RestoreError {
         target: &'static str,
     },
     /// Nothing is chosen.
-    #[error(
-        "nothing in the point matches the patterns and options: `backup show` lists what it holds"
-    )]
+    #[error("nothing in the backup matches the selection")]
     NothingMatches,
     /// One of several targets gets nothing.
     #[error(
-        "nothing of what was chosen goes to the target of the kind {target}: nothing was changed; \
-         leave that target out, or choose more"
+        "no selected item belongs to the {target} target, so nothing was changed; remove that target, or \
+         select more items"
     )]
     NothingFor {
         /// The kind of the target.
@@ -42,9 +40,8 @@ pub enum RestoreError {
     },
     /// The plan has conflicts.
     #[error(
-        "something else than the point has is there in {}, for example {example}: nothing was changed; \
-         {}",
-        proto_types::count(*count, "place"), advice(*is_fixed)
+        "the target differs from the backup in {}, for example {example}; nothing was changed. {}",
+        proto_types::count(*count, "item"), advice(*is_fixed)
     )]
     Conflicts {
         /// How many.
@@ -65,7 +62,7 @@ pub enum RestoreError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// Another one took over.
-    #[error("{0}; what was restored so far stays, and a restore that is started again goes on")]
+    #[error("{0}; the items restored so far remain, and running the restore again resumes it")]
     Fenced(String),
     /// It ended after some of it was done.
     #[error("{source}{}", so_far(kept, equal))]
@@ -78,10 +75,10 @@ pub enum RestoreError {
         source: Box<RestoreError>,
     },
     /// The safety file could not be made, so nothing was overwritten.
-    #[error("the safety file could not be made, so nothing was changed: {0}")]
+    #[error("cannot create the safety file, so nothing was changed: {0}")]
     SafetySeal(#[source] BackupError),
     /// The safety file could not be written, so nothing was overwritten.
-    #[error("the safety file could not be written, so nothing was changed: {0}")]
+    #[error("cannot write the safety file, so nothing was changed: {0}")]
     SafetyWrite(#[source] ExportError),
     /// A bug.
     #[error(transparent)]
@@ -91,11 +88,12 @@ pub enum RestoreError {
 const fn advice(is_fixed: bool) -> &'static str {
     match is_fixed {
         true => {
-            "that is never replaced: move it away, choose another directory, or --on-conflict skip"
+            "A restore never replaces such an item: move it away, choose another directory, or pass \
+             --on-conflict skip"
         }
         false => {
-            "see --diff, then choose another target, or --on-conflict skip, overwrite or, in a \
-             cluster, recreate"
+            "Review the differences with --diff, then choose another target or pass --on-conflict skip, \
+             overwrite or recreate (Kubernetes only)"
         }
     }
 }
@@ -103,13 +101,13 @@ const fn advice(is_fixed: bool) -> &'static str {
 fn so_far(kept: &[Kept], equal: &[String]) -> String {
     let kept = kept.iter().map(|kept| match kept {
         Kept::File(file) => {
-            format!("; what was overwritten so far is kept in {}", shown::path(file))
+            format!("; the data overwritten so far is saved in {}", shown::path(file))
         }
         Kept::Point(point) => {
-            format!("; what was overwritten so far is kept in point {}", shown::plain(point))
+            format!("; the data overwritten so far is saved in backup {}", shown::plain(point))
         }
     });
-    let equal = equal.iter().map(|to| format!("; {} is restored", shown::plain(to)));
+    let equal = equal.iter().map(|to| format!("; {} was restored", shown::plain(to)));
     kept.chain(equal).collect()
 }
 
@@ -136,7 +134,10 @@ impl RestoreError {
     pub fn remedy(&self) -> Option<&'static str> {
         match self {
             Self::UnknownPolicy { .. } => {
-                Some("use overwrite, or restore to one target after the other")
+                Some("use --on-conflict overwrite, or restore each target separately")
+            }
+            Self::NothingMatches => {
+                Some("list the backup's contents with `strongroom backup show BACKUP --kek FILE`")
             }
             Self::Target { remedy, .. } => *remedy,
             Self::Unfinished { source, .. } => source.remedy(),

@@ -39,7 +39,7 @@ pub(crate) async fn hold(point: &OpenedPoint) -> bool {
     match point.store().hold(LogTime::from_millis(until)).await {
         Ok(()) => true,
         Err(error) => {
-            tracing::warn!(%error, "the safety point cannot be held: a file is made");
+            tracing::warn!(%error, "cannot place a hold on the backup of the current state; writing a safety file instead");
             false
         }
     }

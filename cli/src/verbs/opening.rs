@@ -81,7 +81,7 @@ impl RecoveryArgs {
     pub(crate) fn require(&self) -> Result<Recovery> {
         self.read()?.ok_or_else(|| {
             CliError::usage("the recovery key is missing")
-                .with_remedy("give its shares with --share or --shares")
+                .with_remedy("pass its shares with --share or --shares")
         })
     }
 }
@@ -116,7 +116,7 @@ impl SeveralKeyArgs {
 }
 
 fn no_key() -> CliError {
-    CliError::usage("the key is missing: give it with --kek, --share, --shares or --recovery-key")
+    CliError::usage("the key is missing: pass --kek, --share, --shares or --recovery-key")
 }
 
 impl OptionalKeyArgs {
@@ -160,7 +160,7 @@ pub(crate) fn no_point(error: CliError, cluster: &str, at: Option<&Moment>) -> C
     match at {
         Some(at) if error.code() == Code::PointNotFound => CliError::new(
             Code::PointNotFound,
-            format!("cluster {cluster} has no recovery point at or before {}", at.said),
+            format!("cluster {cluster} has no backup at or before {}", at.said),
         ),
         _ => error,
     }
@@ -177,9 +177,9 @@ pub(crate) struct Found {
 }
 
 /// What is left to do with a file of which nothing can be used.
-const NO_COPY: &str = "use another copy of the file, or another point";
+const NO_COPY: &str = "use another copy of the file, or another backup";
 /// What to do with any other file.
-const EXPORT: &str = "give a file as `strongroom backup export` wrote it";
+const EXPORT: &str = "pass a file that `strongroom backup export` wrote";
 /// Items named in a sentence; of more it says how many there are.
 const NAMED_MAX: usize = 20;
 
@@ -197,12 +197,12 @@ pub(crate) fn require_whole(opened: &OpenedPoint) -> Result<()> {
     Err(CliError::new(
         Code::Partial,
         format!(
-            "the file is damaged, and {} of the point are lost with it: {}{more}",
+            "the file is damaged, and {} cannot be read: {}{more}",
             count(lost.len() as u64, "item"),
             named.join(", ")
         ),
     )
-    .with_remedy("another copy of the file may have them, or another point"))
+    .with_remedy("look for the items in another copy of the file, or in another backup"))
 }
 
 /// Finds a point in the fleet.
@@ -256,12 +256,13 @@ pub(crate) async fn in_file(
         && !kind.is_file()
     {
         let (what, how) = match kind.is_dir() {
-            true => ("a directory", "name the file in it"),
-            false => {
-                ("a pipe or a device", "an export is read here and there: write it to a file first")
-            }
+            true => ("a directory", "pass the path of the export inside it"),
+            false => (
+                "a pipe or a device",
+                "an export needs random access: save it to a regular file first",
+            ),
         };
-        let words = format!("{} is {what}, and no exported file", shown::path(file));
+        let words = format!("{} is {what}, not an export", shown::path(file));
         return Err(CliError::usage(words).with_remedy(how));
     }
     // Without any operator's directory a file must still restore: that is what it is for.
@@ -278,8 +279,8 @@ pub(crate) async fn in_file(
                 Ok(store) if partial => store,
                 Ok(_) => {
                     return Err(refused.with_remedy(
-                        "use another copy of the file; where there is none, `strongroom restore --from \
-                         FILE --partial` restores what is whole of it, and names what is not",
+                        "use another copy of the file. If you have none, `strongroom restore --from FILE \
+                         --partial` restores the intact items and lists the others",
                     ));
                 }
                 Err(stranger @ ExportError::NotAnExport { .. }) => {

@@ -324,7 +324,9 @@ impl Way<'_> {
         let looks_only = arguments.dry_run || arguments.diff;
         let asked = Asked { looks_only, on_conflict: request.on_conflict };
         if !looks_only {
-            context.if_interrupted("interrupted: the same command goes on with what is missing")?;
+            context.if_interrupted(
+                "the restore was interrupted; run the same command again to resume",
+            )?;
         }
         let told = self.carry_out(opened, &mut plan).await?;
         let totals = Totals::of(plan.parts().flat_map(|part| part.planned()));

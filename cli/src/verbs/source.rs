@@ -62,7 +62,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
         for app in &view.applications {
             if let Some(why) = &app.obstacle {
                 let words = format!(
-                    "# {}/{} cannot be backed up from here: {why}",
+                    "# {}/{} cannot be backed up from this machine: {why}",
                     app.namespace, app.name
                 );
                 text.push_str(&format!("\n{}\n", agent::shown::plain(&words)));

@@ -254,10 +254,13 @@ pub(crate) fn plan_lines(part: &dyn Part, all: bool) -> String {
         text.push_str(&format!("  {action:<9} {path} ({why})\n"));
     }
     if lines.len() > limit {
-        text.push_str(&format!("  ... and {} more; --dry-run prints all\n", lines.len() - limit));
+        text.push_str(&format!(
+            "  ... and {} more; use --dry-run to list all\n",
+            lines.len() - limit
+        ));
     }
     text += &totals_line(&Totals::of(part.planned()));
-    text.extend(part.warnings().iter().map(|warning| format!("  mind: {}\n", plain(warning))));
+    text.extend(part.warnings().iter().map(|warning| format!("  warning: {}\n", plain(warning))));
     text
 }
 
@@ -315,7 +318,7 @@ const fn outcome_word(outcome: Outcome) -> &'static str {
         Outcome::Skipped => "skipped",
         Outcome::Failed => "FAILED",
         Outcome::NotEqual => "NOT EQUAL",
-        Outcome::NotCompared => "UNCOMPARED",
+        Outcome::NotCompared => "UNCHECKED",
     }
 }
 
@@ -337,13 +340,13 @@ pub(crate) fn end_lines(point: &str, plan: &Plan<'_>, told: &[Told], asked: Aske
         text.push_str(&skipped_line(skipped));
     }
     if asked.looks_only {
-        text.push_str("nothing was changed, as was asked\n");
+        text.push_str("preview only: nothing was changed\n");
         let conflicts = |part: &dyn Part| Totals::of(part.planned()).conflict;
         let conflicts = plan.parts().map(conflicts).sum::<u64>();
         if conflicts > 0 {
             let conflicts = count(conflicts, "conflict");
             text.push_str(&format!(
-                "in earnest it is refused for {conflicts}: choose with --on-conflict\n"
+                "the restore would fail because of {conflicts}; use --on-conflict to skip or overwrite\n"
             ));
         }
     }
@@ -385,10 +388,10 @@ fn item_lines(part: &dyn Part, report: &Report, asked: Asked) -> String {
 fn report_lines(point: &str, to: &str, report: &Report, skipped: u64) -> String {
     let mut text = match &report.kept {
         Some(Kept::Point(point)) => {
-            format!("what was overwritten is kept in point {}\n", plain(point))
+            format!("the overwritten data is saved in backup {}\n", plain(point))
         }
         Some(Kept::File(file)) => format!(
-            "what was overwritten is kept, sealed, in {}; `restore --from` brings it back\n",
+            "the overwritten data is saved, encrypted, in {}; restore it with `strongroom restore --from`\n",
             shown::path(file)
         ),
         None => String::new(),
@@ -404,7 +407,7 @@ fn report_lines(point: &str, to: &str, report: &Report, skipped: u64) -> String 
             // What is skipped is not compared.
             0 if skipped > 0 => " and equal".to_owned(),
             0 => ", all equal".to_owned(),
-            bad => format!(", {bad} not as they should be"),
+            bad => format!(", {bad} with problems"),
         }
     ));
     text.extend(report.notes.iter().map(|note| format!("{note}\n")));
@@ -413,11 +416,11 @@ fn report_lines(point: &str, to: &str, report: &Report, skipped: u64) -> String 
 
 /// Tells of items that are left as they are, where that was asked for.
 fn skipped_line(skipped: u64) -> String {
-    let are = if skipped == 1 { "is" } else { "are" };
+    let (are, was) = if skipped == 1 { ("is", "was") } else { ("are", "were") };
     match skipped {
         0 => String::new(),
         _ => format!(
-            "{} {are} not as in the point: what is there stays, as --on-conflict skip says\n",
+            "{} {are} different from the backup and {was} skipped (--on-conflict skip)\n",
             count(skipped, "item")
         ),
     }

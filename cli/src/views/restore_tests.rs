@@ -16,7 +16,8 @@ fn names_in_a_report_neither_drive_a_terminal_nor_add_lines() {
         lines,
         [
             &format!(
-                "what was overwritten is kept, sealed, in {SHOWN}; `restore --from` brings it back"
+                "the overwritten data is saved, encrypted, in {SHOWN}; restore it with `strongroom \
+                 restore --from`"
             ),
             &format!("restored {SHOWN} to {SHOWN}: 0 B written, 0 items compared, all equal"),
             "a note",
@@ -30,7 +31,7 @@ fn equal_is_said_only_of_what_was_compared() {
     for (outcome, skipped, end) in [
         (Outcome::Created, 0, "1 item compared, all equal\n"),
         (Outcome::Created, 2, "1 item compared and equal\n"),
-        (Outcome::NotEqual, 0, "1 item compared, 1 not as they should be\n"),
+        (Outcome::NotEqual, 0, "1 item compared, 1 with problems\n"),
     ] {
         let report = Report { items: vec![item(outcome)], compared: 1, ..Report::default() };
         let text = report_lines("a@1", "b", &report, skipped);

@@ -229,26 +229,26 @@ pub(crate) enum KubeError {
     #[error(transparent)]
     Api(#[from] ApiFailure),
     /// No object was chosen.
-    #[error("no object in the point matches: `backup show` lists what it holds")]
+    #[error("no object in the backup matches the selection")]
     NothingMatches,
     /// A namespace was to become another, and nothing of it is restored.
     #[error(
-        "nothing that was chosen is in the namespace {namespace}, which --map-namespace moves: \
-         nothing was changed"
+        "--map-namespace maps the namespace {namespace}, but no selected object is in it; nothing was changed"
     )]
     NothingMoved {
         /// Which.
         namespace: String,
     },
     /// An object of the point cannot be read.
-    #[error("item {index} of the point is no object as Kubernetes has them")]
+    #[error("item {index} of the backup is not a valid Kubernetes object")]
     NotAnObject {
         /// Its place in the list.
         index: usize,
     },
     /// Two objects would become one.
     #[error(
-        "two objects would become {path} here: map their namespaces apart, or choose one --source"
+        "two objects would both be restored as {path}: map their namespaces to different names, or select \
+         one --source"
     )]
     Collision {
         /// Which.
@@ -256,9 +256,9 @@ pub(crate) enum KubeError {
     },
     /// The target is another cluster.
     #[error(
-        "the point is of the cluster whose kube-system has the UID {expected}, and {name:?} is the \
-         one with {found}: nothing was changed; to restore into it all the same, give \
-         --into-cluster {name}"
+        "the kubeconfig points to cluster {name:?}, which is not the cluster that was backed up (its \
+         kube-system UID is {found}, not {expected}); nothing was changed. Select another --context, or \
+         pass --into-cluster {name} to restore into this cluster"
     )]
     OtherCluster {
         /// UID in the point.
@@ -269,7 +269,7 @@ pub(crate) enum KubeError {
         name: String,
     },
     /// The target is not the one that was named.
-    #[error("--into-cluster says {expected:?}, and the kubeconfig leads to {found:?}")]
+    #[error("--into-cluster is {expected:?}, but the kubeconfig points to cluster {found:?}")]
     OtherName {
         /// What was said.
         expected: String,

@@ -96,10 +96,11 @@ impl KubernetesArgs {
     fn filter_with(&self, catalog: KindCatalog) -> Result<Option<Arc<dyn Filter>>> {
         if let Some(kind) = self.kind.iter().find(|kind| is_category(kind)) {
             return Err(CliError::usage(format!(
-                "--kind {kind}: that is no kind, and what kubectl means by `all` has no Secrets, ConfigMaps or volumes"
+                "--kind {kind} is not supported: in kubectl, `all` does not include Secrets, ConfigMaps \
+                 or volumes"
             ))
             .with_remedy(
-                "to restore every kind, leave --kind out; for those few, write --kind \
+                "to restore every kind, omit --kind. For kubectl's set, pass --kind \
                  pod,service,deploy,statefulset,daemonset,cronjob,job,hpa",
             ));
         }
@@ -117,16 +118,16 @@ fn moved(pairs: &[String]) -> Result<BTreeMap<String, String>> {
         let (from, to) = pair
             .split_once('=')
             .filter(|(from, to)| !from.is_empty() && !to.is_empty())
-            .ok_or_else(|| CliError::usage("--map-namespace: write FROM=TO"))?;
+            .ok_or_else(|| CliError::usage("--map-namespace: expected FROM=TO"))?;
         // The same rule.
         if check_cluster_name(to).is_err() {
             return Err(CliError::usage(format!(
-                "--map-namespace: {to:?} cannot be a namespace: use 1 to 63 lower-case letters, digits \
-                 and hyphens, beginning and ending with a letter or digit"
+                "--map-namespace: {to:?} is not a valid namespace name: use 1 to 63 lowercase letters, \
+                 digits and hyphens, starting and ending with a letter or digit"
             )));
         }
         if namespaces.insert(from.to_owned(), to.to_owned()).is_some() {
-            return Err(CliError::usage(format!("--map-namespace: {from} is there twice")));
+            return Err(CliError::usage(format!("--map-namespace: {from} is mapped twice")));
         }
     }
     Ok(namespaces)

@@ -38,9 +38,7 @@ async fn find(
 ) -> Result<Option<Arc<OpenedPoint>>> {
     let history = since(opened, way.key, wanted, way.context).await?;
     for (point, why) in &history.unread {
-        way.context
-            .screen
-            .warn(&format!("what point {point} has that is newer is not known: {why}"));
+        way.context.screen.warn(&format!("cannot check backup {point} for newer items: {why}"));
     }
     let Some(sequence) = last_before_loss(&history.seen) else { return Ok(None) };
     let (cluster, selector) = (&opened.info().cluster_name, PointSelector::Sequence(sequence));

@@ -53,10 +53,13 @@ pub(super) fn dangling(plan: &Plan<'_>, screen: &Screen) -> Vec<Dangling> {
     let left: Vec<Dangling> = plan.parts().flat_map(|part| part.dangling()).collect();
     for Dangling { link, needs } in left.iter().take(LINKS_TOLD_MAX) {
         let needs = needs.join(", ");
-        screen.warn(&format!("the link {link} leads to what was not chosen: {needs}"));
+        screen.warn(&format!("the symlink {link} points to items that are not selected: {needs}"));
     }
     if left.len() > LINKS_TOLD_MAX {
-        screen.warn(&format!("so do {} more links", left.len() - LINKS_TOLD_MAX));
+        screen.warn(&format!(
+            "{} more symlinks point to items that are not selected",
+            left.len() - LINKS_TOLD_MAX
+        ));
     }
     left
 }
@@ -67,7 +70,8 @@ pub(super) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result
     match source {
         Some(source) if !sources().any(|known| known == source) => {
             let known = plain(&sources().collect::<Vec<_>>().join(", "));
-            let words = format!("the point has no source {}: it has {known}", plain(source));
+            let words =
+                format!("the backup has no source {}; its sources are {known}", plain(source));
             Err(CliError::new(Code::NothingMatches, words))
         }
         Some(_) | None => Ok(()),
@@ -97,9 +101,10 @@ pub(super) async fn explained(error: CliError, way: &Way<'_>, opened: &OpenedPoi
         let mut each = exclude.each().zip(exclude.globs());
         let by = each.find(|(pattern, _)| is_left_out(item, pattern, is_of_several));
         let by = by.map(|(_, glob)| plain(glob)).unwrap_or_default();
-        let words = format!("{}; it has {path}, and --exclude {by} leaves it out", error.message());
+        let words =
+            format!("{}; the backup has {path}, but --exclude {by} excludes it", error.message());
         return CliError::new(error.code(), words)
-            .with_remedy("do without that option, or write it so that it matches less");
+            .with_remedy("remove that flag, or use a narrower pattern");
     }
     let items = opened.manifest().items.iter().filter(|item| !item.key.path.is_empty());
     if let Some(words) =
@@ -147,8 +152,8 @@ pub(super) fn idle(opened: &OpenedPoint, is_idle: bool, context: &Context) {
 fn of_idle(offered: Offered, is_idle: bool, age: &str) -> Option<String> {
     (is_idle && offered == Offered::Newest).then(|| {
         format!(
-            "nothing was to be done: all of it is as in the newest point, of {age} ago. What was deleted before that \
-             is in an older one: `strongroom backup history NAME` finds it"
+            "nothing to restore: the target already matches the newest backup, made {age} ago. To find an \
+             item that was deleted before then, run `strongroom backup history NAME`"
         )
     })
 }

@@ -58,7 +58,7 @@ impl NeuVectorArgs {
             self.neuvector_address.iter().find(|address| !address.starts_with("https://"))
         {
             return Err(CliError::usage(format!(
-                "--neuvector-address {address}: write https://HOST:PORT"
+                "--neuvector-address {address}: expected https://HOST:PORT"
             )));
         }
         let password = self.neuvector_password_file.as_deref().map(read_password).transpose()?;

@@ -25,7 +25,9 @@ pub(super) async fn keeping(
             let socket = targets::agent_socket(way.arguments)?;
             let request = BackupNowRequest::default();
             if let Err(error) = now::take(socket, request, way.context).await {
-                let words = format!("the agent made no safety point ({error}): a file is made");
+                let words = format!(
+                    "the agent could not back up the current state ({error}); saving it in a safety file instead"
+                );
                 way.context.screen.warn(&words);
                 return None;
             }

@@ -21,7 +21,7 @@ pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<F
         return in_file(context, file, arguments.partial).await;
     }
     if arguments.partial {
-        return Err(CliError::usage("--partial is for a file: give --from FILE"));
+        return Err(CliError::usage("--partial requires --from FILE"));
     }
     let Sought { cluster, selector, at } = selection(arguments, context)?;
     let found = in_fleet(context, &cluster, selector, ReadPurpose::Restore).await;
@@ -44,7 +44,7 @@ async fn first_point(cluster: &str, context: &Context) -> Option<String> {
         crate::verbs::backup::points(&client, cluster, false, u64::MAX).await.ok()?.pop()?;
     let committed = when::local(LogTime::from_millis(first.committed_ms), &TimeZone::system());
     Some(format!(
-        "the oldest one that is kept is of {committed}: give --point {}@{}",
+        "the oldest backup was committed at {committed}: pass --point {}@{}",
         plain(cluster),
         first.sequence
     ))
@@ -60,7 +60,10 @@ struct Sought {
 
 /// Which point of which cluster; the newest unless said otherwise.
 fn selection(arguments: &RestoreArgs, context: &Context) -> Result<Sought> {
-    let missing = || CliError::usage("the cluster is missing").with_remedy("give --cluster NAME");
+    let missing = || {
+        CliError::usage("the cluster name is missing")
+            .with_remedy("pass --cluster NAME, or a full backup ID such as harbour@12")
+    };
     let Some(point) = &arguments.point else {
         let cluster = arguments.cluster.clone().ok_or_else(missing)?;
         let at = arguments.at.as_ref().map(|at| context.moment("--at", at, Sense::AsOf));
@@ -82,7 +85,7 @@ fn selection(arguments: &RestoreArgs, context: &Context) -> Result<Sought> {
     })?;
     match &arguments.cluster {
         Some(cluster) if *cluster != name.cluster => Err(CliError::usage(format!(
-            "--point {point} is not of --cluster {cluster}: give one of the two"
+            "backup {point} does not belong to cluster {cluster}: pass only one of them"
         ))),
         _ => Ok(of(name.cluster, name.sequence)),
     }
@@ -100,16 +103,23 @@ pub(super) fn asked_at(opened: &OpenedPoint) -> Option<String> {
 pub(super) fn describe_point(opened: &OpenedPoint, context: &Context) -> String {
     let (zone, now) = (context.now.time_zone(), context.log_now());
     let head = point_head(opened.info(), opened.is_safety_file(), zone, now);
-    let not_proved = not_proved(opened).into_iter().map(|proof| {
-        let (source, reason) = (plain(&proof.source), plain(&proof.reason));
-        format!("  source {source} is {}: {reason}\n", proof.state)
-    });
+    // A safety file is never complete, and its first line already says what it is.
+    let not_proved =
+        not_proved(opened).into_iter().filter(|_| !opened.is_safety_file()).map(|proof| {
+            let (source, reason) = (plain(&proof.source), plain(&proof.reason));
+            format!("  source {source} is {}: {reason}\n", status_word(&proof))
+        });
     head + &not_proved.collect::<String>()
+}
+
+/// The displayed status of a source that is not complete.
+pub(super) fn status_word(proof: &ProofInfo) -> &str {
+    if proof.state == "unproved" { "incomplete" } else { &proof.state }
 }
 
 /// Which point it is and of when.
 fn point_head(info: &PointInfo, safety_file: bool, zone: &TimeZone, now: LogTime) -> String {
-    let what = if safety_file { "what was there before a restore of" } else { "point" };
+    let what = if safety_file { "safety file from the restore of" } else { "backup" };
     let mut text = format!(
         "{what} {}@{}, committed {} ({} ago), taken {} by the agent's clock, {}\n",
         plain(&info.cluster_name),
@@ -172,8 +182,8 @@ mod tests {
         let head = |taken_ms, safety| point_head(&info(taken_ms), safety, &TimeZone::UTC, now);
         assert_eq!(
             head(1_795_269_925_000, false),
-            "point harbour@7, committed 2026-11-21 14:05:30 (60s ago), taken 2026-11-21 14:05:25 \
-             by the agent's clock, 2 items\n"
+            "backup harbour@7, committed 2026-11-21 14:05:30 (60s ago), taken 2026-11-21 14:05:25 by the \
+             agent's clock, 2 items\n"
         );
         let warning = "\n  warning: taken 3h after it was committed: ";
         assert!(head(1_795_280_730_125, false).contains(warning));

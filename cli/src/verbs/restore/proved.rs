@@ -56,12 +56,13 @@ impl Before {
     /// For people.
     pub(super) fn advice(&self, context: &Context) -> String {
         let Self::Proved(Proved { point, committed_ms, .. }) = self else {
-            return "no point before it is proved either".to_owned();
+            return "no earlier backup is complete either".to_owned();
         };
         let (point, committed) =
             (plain(point), when::local(*committed_ms, context.now.time_zone()));
         format!(
-            "the newest proved point before it is {point}, committed {committed}: --point {point} restores that"
+            "the newest earlier complete backup is {point}, committed {committed}: to restore it, pass \
+             --point {point}"
         )
     }
 }
@@ -85,7 +86,7 @@ async fn look(
             && sources.iter().all(is_proved)
     };
     loop {
-        let listing = client.call("looking for a proved point", |channel| {
+        let listing = client.call("looking for a complete backup", |channel| {
             let request = request.clone();
             async move { CatalogClient::new(channel).list_points(request).await }
         });

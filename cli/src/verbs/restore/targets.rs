@@ -85,8 +85,8 @@ pub(super) fn elsewhere(arguments: &RestoreArgs, item: &Item) -> Option<String> 
         Some((product, false)) => {
             let verb = product.name().to_lowercase();
             Some(format!(
-                "{path} is within a snapshot: --to-{verb} brings it back; or restore {verb}.snap with --to, and \
-                 `strongroom {verb} get` reads it"
+                "{path} is inside a snapshot. Restore it with --to-{verb}, or restore {verb}.snap with \
+                 --to and read it with `strongroom {verb} get`"
             ))
         }
         None => (item.kind == ItemKind::File
@@ -94,7 +94,8 @@ pub(super) fn elsewhere(arguments: &RestoreArgs, item: &Item) -> Option<String> 
             && servers.iter().any(|(_, is_named)| *is_named))
         .then(|| {
             format!(
-                "{path} is a file: --to DIR writes it; a whole state comes back without --include"
+                "{path} is a file. Write it with --to DIR, or omit --include to restore the full snapshot \
+                 into the server"
             )
         }),
     }

@@ -7,26 +7,27 @@ use agent::restore::{LeftOut, Outcome, Part, Plan, Planned, Report};
 use agent::shown::plain;
 use proto_types::Code;
 
-use super::point::not_proved;
+use super::point::{not_proved, status_word};
 use crate::error::{CliError, Result};
+use crate::output::count;
 use crate::views::restore::Told;
 
 /// Why nothing came back at one of the targets, where all that was asked for was left out there.
 pub(super) fn nothing(opened: &OpenedPoint, plan: &Plan<'_>) -> Option<CliError> {
     let (example, left_out) = plan.parts().find_map(all_left_out)?;
     let (path, reason) = (plain(&String::from_utf8_lossy(example.path)), plain(example.reason));
-    let words = format!("none of it is restored: {path} ({reason})");
+    let words = format!(
+        "nothing was restored: every selected item was skipped, for example {path} ({reason})"
+    );
     let error = CliError::new(Code::NothingMatches, words);
     let sequence = opened.info().sequence.get();
     if sequence < 2 || left_out != LeftOut::Ending {
-        return Some(error.with_remedy("name what you want with --include"));
+        return Some(error.with_remedy("select the items by name with --include"));
     }
     let earlier = format!("{}@{}", plain(&opened.info().cluster_name), sequence - 1);
-    Some(
-        error.with_remedy(format!(
-            "restore an earlier point, as --point {earlier} if it is still kept"
-        )),
-    )
+    Some(error.with_remedy(format!(
+        "restore an earlier backup, such as --point {earlier}, if it has not been pruned"
+    )))
 }
 
 /// One of the chosen items of a part, where it leaves out all of them.
@@ -51,15 +52,15 @@ fn problem(report: &Report, code: Code) -> CliError {
     let words = match (code, report.count(Outcome::Failed)) {
         (Code::Partial, 0) => {
             let unread = report.count(Outcome::NotCompared);
-            format!("items that could not be compared with the point: {unread}")
+            format!("{} could not be compared with the backup", count(unread, "item"))
         }
-        (Code::Partial, failed) => format!("items that were not restored: {failed}"),
+        (Code::Partial, failed) => format!("{} could not be restored", count(failed, "item")),
         _ => {
             let unequal = report.count(Outcome::NotEqual);
-            format!("items that are not equal to the point: {unequal}")
+            format!("{} did not match the backup after the restore", count(unequal, "item"))
         }
     };
-    let remedy = "the report lists each; mend what they say and start the restore again";
+    let remedy = "fix the problems that the report lists, then run the restore again";
     let advice = report.advice.iter().map(String::as_str);
     let remedy = std::iter::once(remedy).chain(advice).collect::<Vec<_>>().join("; ");
     let example = example.unwrap_or_default();
@@ -81,14 +82,16 @@ pub(super) fn require_proved(
     if opened.is_safety_file() {
         return Ok(());
     }
-    let (source, state, reason) = (plain(&proof.source), proof.state, plain(&proof.reason));
+    let (source, state, reason) = (plain(&proof.source), status_word(&proof), plain(&proof.reason));
     Err(CliError::new(
         Code::Partial,
         format!(
-            "the restore is done, and the point may lack what the source {source} had: it is {state}, {reason}"
+            "the restore finished, but data may be missing because source {source} is {state} in this \
+             backup: {reason}"
         ),
     )
     .with_remedy(advice.unwrap_or_else(|| {
-        "see with `backup list` which points before it are proved, and what they have more".to_owned()
+        "run `strongroom backup list` to find an earlier complete backup, and `strongroom backup diff` to \
+         compare the two".to_owned()
     })))
 }

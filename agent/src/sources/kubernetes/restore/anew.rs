@@ -45,19 +45,20 @@ impl Work<'_> {
     ) -> Result<Result<Value, ApiFailure>, Done> {
         if self.policy != Policy::Recreate {
             return Err(Done::failed(format!(
-                "{message}: --on-conflict recreate deletes it and makes it anew"
+                "{message}; use --on-conflict recreate to delete and recreate it"
             )));
         }
         if !decide::may_recreate(&kind.name, &live.value()) {
             return Err(Done::failed(format!(
-                "{message}: what holds other things, or may take some along by a finalizer, is not deleted"
+                "{message}; it is not recreated, because deleting it could delete its contents or trigger \
+                 a finalizer"
             )));
         }
         if let Err(refusal) = self.sender.would_make(object, kind, value).await {
-            return Err(Done::failed(format!("{refusal}: what is there was left as it is")));
+            return Err(Done::failed(format!("{refusal}; the existing object was not changed")));
         }
         if self.dry_run {
-            notes.push("it would be deleted and made anew".to_owned());
+            notes.push("it would be deleted and recreated".to_owned());
             return Err(Done::new(Outcome::Recreated, notes.join("; ")));
         }
         let owned = self.owned_by(&object.name, &live.uid).await;
@@ -111,11 +112,11 @@ impl Work<'_> {
                 let managers = live.managers.as_ref();
                 let _ = self.sender.give_back(&object.name, kind, Some(made), managers).await;
                 let _ = self.inherit(&object.name, owned).await;
-                format!("{refusal}: what was there was put back")
+                format!("{refusal}; the previous object was put back")
             }
             Err(_) => format!(
-                "{refusal}: WHAT WAS THERE IS DELETED and could not be put back; it is in the safety \
-                 point or file"
+                "{refusal}; THE PREVIOUS OBJECT WAS DELETED and could not be put back. Restore it from \
+                 the backup or safety file that holds the overwritten data"
             ),
         })
     }
@@ -176,8 +177,9 @@ impl Work<'_> {
             let mut owner = owner.clone();
             owner["uid"] = uid.clone().into();
             if let Err(failure) = self.name_owner(kind, name, &owner).await {
-                left =
-                    Some(format!("{name}, which it owned, does not name it any more: {failure}"));
+                left = Some(format!(
+                    "cannot update the owner reference of its dependent {name}: {failure}"
+                ));
             }
         }
         left

@@ -144,7 +144,8 @@ fn advice(report: &Report, waiting: &[String]) -> Vec<String> {
     if !waiting.is_empty() {
         let names: String = waiting.iter().map(|name| format!(" --include {name}")).collect();
         advice.push(format!(
-            "what guards others comes without waiting for them by a restore with{names}"
+            "to restore the postponed admission controls without waiting for other objects, run the \
+             restore with{names}"
         ));
     }
     let is_denied = |item: &ItemReport| {
@@ -152,8 +153,8 @@ fn advice(report: &Report, waiting: &[String]) -> Vec<String> {
     };
     if report.first_bad().is_some_and(is_denied) {
         advice.push(
-            "where a policy or webhook is younger than what it refuses, delete it and restore both: \
-             it comes back last"
+            "if an admission policy or webhook rejects objects that are older than it, delete it and \
+             restore both: it is restored last"
                 .to_owned(),
         );
     }
@@ -265,10 +266,10 @@ impl Work<'_> {
             None => match served(&*self.kinds.read().await, object) {
                 Some(kind) => kind,
                 None if self.dry_run => {
-                    let note = "not tried: its kind comes with its definition";
+                    let note = "not validated: its CRD would be created first";
                     return Done::new(Outcome::Created, note);
                 }
-                None => return Done::failed("its definition did not come to be served"),
+                None => return Done::failed("the API server did not start serving its CRD"),
             },
         };
         let mut value: Value = serde_json::from_slice(&object.bytes).unwrap_or_default();
@@ -280,9 +281,9 @@ impl Work<'_> {
         let dropped = self.resolve_owners(&object.name, &mut value).await;
         let owners = owner_uids(&value);
         let lacks = dropped.into_iter().filter_map(|(owner, why)| match why {
-            Some(why) => Some(format!("without its owner {owner}, which cannot be read: {why}")),
+            Some(why) => Some(format!("the reference to its owner {owner} was dropped, because the owner cannot be read: {why}")),
             None if self.dry_run && self.is_coming(object, &owner) => None,
-            None => Some(format!("without its owner {owner}, which is not there")),
+            None => Some(format!("the reference to its owner {owner} was dropped, because the owner does not exist")),
         });
         let lacks: Vec<String> = lacks.collect();
         let add_status = |value: &mut Value| {
@@ -346,19 +347,19 @@ impl Work<'_> {
                 done
             }
             Err(ApiFailure::NotFound) if self.dry_run => {
-                Done::new(outcome, "not tried: its namespace would be made first")
+                Done::new(outcome, "not validated: its namespace would be created first")
             }
             Err(ApiFailure::Invalid(words)) if self.dry_run && self.is_for_new_policy(&words) => {
-                Done::new(outcome, "not tried: its policy would be made first")
+                Done::new(outcome, "not validated: its policy would be created first")
             }
             Err(ApiFailure::NotFound) => {
                 let namespace = object.name.namespace.as_deref().unwrap_or_default();
                 Done::failed(format!(
-                    "its namespace {namespace} is not there: restore or make it first"
+                    "its namespace {namespace} does not exist; restore or create it first"
                 ))
             }
             Err(ApiFailure::Conflict(_)) if object.action == Action::Overwrite => {
-                Done::failed("it changed after the plan was made and was left as it is")
+                Done::failed("it changed after the restore was planned, and was not overwritten")
             }
             Err(failure) => Done::failed(failure.to_string()),
         }
@@ -379,7 +380,7 @@ impl Work<'_> {
             && failure != ApiFailure::NotFound
         {
             done.lacks.push(format!(
-                "its fields still belong to {RESTORER}, so that others may not change them: {failure}; \
+                "its fields are still managed by {RESTORER}, which can cause apply conflicts: {failure}; \
                  restore it again"
             ));
         }
@@ -401,7 +402,7 @@ impl Work<'_> {
         let written = self.sender.write_status(&object.name, kind, status, metadata).await;
         if let Err(failure) = written {
             done.outcome = Outcome::NotEqual;
-            done.note = format!("it is there without its status: {failure}");
+            done.note = format!("its status could not be restored: {failure}");
         }
         true
     }
@@ -466,13 +467,13 @@ pub(super) async fn compare(plan: &KubePlan, applied: &mut Applied) -> u64 {
             Ok(Seen { found: Found::Ending, .. }) => {
                 (Outcome::NotEqual, "it is being deleted".to_owned())
             }
-            Ok(_) => (Outcome::NotEqual, "it is not there any more".to_owned()),
+            Ok(_) => (Outcome::NotEqual, "it no longer exists".to_owned()),
             Err(failure) => {
                 let did = match result.outcome {
-                    Outcome::Unchanged => "it was as the point says",
+                    Outcome::Unchanged => "it matched the backup",
                     _ => "it was written",
                 };
-                (Outcome::NotCompared, format!("{did}, and cannot be read now: {failure}"))
+                (Outcome::NotCompared, format!("{did}, but cannot be read now: {failure}"))
             }
         };
         compared += u64::from(outcome == Outcome::NotEqual);

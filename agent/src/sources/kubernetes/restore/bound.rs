@@ -16,7 +16,7 @@ use crate::opened::OpenedPoint;
 use crate::patterns::Patterns;
 use crate::restore::{Action, contents};
 
-const LEFT: &str = "its claim is left out, and the next one of that name would get it";
+const LEFT: &str = "its PVC is skipped, and the next PVC with that name would bind to it";
 
 /// Has an object take over what the one that is there keeps. What is known of that afterwards.
 pub(super) fn keep(object: &mut PlannedObject, mut seen: Seen, include: &Patterns) -> Seen {

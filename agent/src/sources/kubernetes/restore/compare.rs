@@ -180,7 +180,7 @@ fn waits_for(object: &Value) -> Vec<String> {
     let said = conditions.filter_map(|condition| condition["message"].as_str()).map(str::to_owned);
     let finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
     let finalizers = finalizers.filter_map(Value::as_str);
-    said.chain(finalizers.map(|name| format!("it waits for the finalizer {name}"))).collect()
+    said.chain(finalizers.map(|name| format!("waiting for the finalizer {name}"))).collect()
 }
 
 /// The UIDs that an object names as those of its owners, sorted.

@@ -57,7 +57,9 @@ impl<'a> Moves<'a> {
             let mut moved = object.clone();
             let _ = moved::namespaces(&name.kind, &mut moved, &one);
             if moved != *object {
-                left.push(format!("it is for {first}, which is still there, and not for {copy}"));
+                left.push(format!(
+                    "it still refers to the existing namespace {first}, not to {copy}"
+                ));
             }
         }
         let mut gone = self.names.clone();
@@ -116,8 +118,8 @@ async fn is_bound(api: &Api, binding: &str) -> bool {
 /// Tells of fields that may still name a namespace that was moved, and of those that may have named none.
 fn still_named(told: &Told) -> Vec<String> {
     let lines = [
-        ("it may still name a namespace that was moved, in", &told.left),
-        ("moved, since it is called a namespace, of Kubernetes or not:", &told.by_key),
+        ("these fields may still refer to the original namespace:", &told.left),
+        ("these fields were mapped because their names suggest a namespace:", &told.by_key),
     ];
     let lines = lines.into_iter().filter(|(_, fields)| !fields.is_empty());
     let line = |(what, fields): (&str, &Vec<String>)| {
@@ -169,11 +171,13 @@ pub(super) async fn name_rights(
                 continue;
             };
             let why = match to {
-                Some(_) => "which names only the first one",
+                Some(_) => "which refers only to the original ServiceAccount",
                 None if is_bound(api, &binding.name).await => continue,
-                None => "which is not there: --include brings it",
+                None => "which does not exist; restore it with --include",
             };
-            objects[place].left_behind.push(format!("it has no rights by {binding}, {why}"));
+            objects[place]
+                .left_behind
+                .push(format!("it lacks the permissions from {binding}, {why}"));
         }
     }
     Ok(())

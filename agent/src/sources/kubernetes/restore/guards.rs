@@ -346,7 +346,7 @@ impl<'a> Missing<'a> {
         let guarded = self.guarded(guard)?;
         let mut names = self.failed.iter().chain(&self.left_out);
         let name = names.find(|name| self.is_guarded(&guarded, name))?;
-        Some(format!("{name}, which it may refuse, is not there"))
+        Some(format!("it could reject {name}, which has not been restored"))
     }
 }
 
@@ -366,7 +366,9 @@ impl PlannedObject {
 impl Done {
     /// A guard that was asked for and is not made yet, and why.
     pub(super) fn waiting(why: &str) -> Self {
-        let note = format!("it waits, since {why}: restore again, or this alone by --include");
+        let note = format!(
+            "postponed because {why}; run the restore again, or restore this object alone with --include"
+        );
         Self { waits: true, ..Self::failed(note) }
     }
 
@@ -377,7 +379,7 @@ impl Done {
             return self.lacks_part(why);
         }
         // It was made for what is in it, and that is there.
-        self.lacks.push(format!("what guards others in it comes with the rest, since {why}"));
+        self.lacks.push(format!("its admission settings are postponed because {why}"));
         if let Some((kind, bytes)) = &mut self.expected {
             let mut first = serde_json::from_slice(bytes).unwrap_or_default();
             take_out(&kind.name, &mut first);
@@ -387,7 +389,9 @@ impl Done {
 
     fn lacks_part(&mut self, why: &str) {
         self.outcome = Outcome::NotEqual;
-        self.lacks.push(format!("without what guards others: {why}; restore it again"));
+        self.lacks.push(format!(
+            "restored without its admission settings because {why}; restore it again"
+        ));
     }
 }
 
@@ -418,7 +422,8 @@ impl Work<'_> {
             let done = self.write(object).await;
             return if done.outcome == Outcome::Failed { Err(done.note) } else { Ok(done) };
         }
-        let kind = served(&*self.kinds.read().await, object).ok_or("its kind is not served")?;
+        let kind = served(&*self.kinds.read().await, object)
+            .ok_or("the cluster does not serve its kind")?;
         let there = kind.read(self.api, &object.name).await.map_err(|error| error.to_string())?;
         let live = Some(Live::of(&kind, there));
         let again = PlannedObject { action: Action::Overwrite, live, ..object.clone() };

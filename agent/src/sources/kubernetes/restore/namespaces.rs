@@ -57,7 +57,7 @@ pub(super) async fn add_missing(
             copied_from: None,
             managers: None,
             owners: Vec::new(),
-            remark: "with nothing but its name: the point does not have it",
+            remark: "created without labels or annotations, because it is not in the backup",
             left_behind: Vec::new(),
             for_others: true,
             key: false,

@@ -139,7 +139,7 @@ impl Sender<'_> {
             let (url, body) = (noted.url(), noted.lease().to_string().into_bytes());
             let create = || Request::new(url.clone()).create(&PostParams::default(), body.clone());
             if let Err(failure) = self.api.ask::<Value>(&asked("create"), create).await {
-                tracing::warn!(%owner, %failure, "what it has is not noted while it is made anew");
+                tracing::warn!(%owner, %failure, "cannot record the object's dependents before recreating it");
             }
         }
         notes
@@ -152,7 +152,9 @@ impl Sender<'_> {
             let delete = || Request::new(url.clone()).delete(&noted.name, &DeleteParams::default());
             match self.api.ask_bytes(&asked("delete"), delete, Vec::new()).await {
                 Ok(_) | Err(ApiFailure::NotFound | ApiFailure::Forbidden { .. }) => {}
-                Err(failure) => tracing::warn!(name = noted.name, %failure, "a note stays"),
+                Err(failure) => {
+                    tracing::warn!(name = noted.name, %failure, "cannot delete the temporary record of dependents")
+                }
             }
         }
     }

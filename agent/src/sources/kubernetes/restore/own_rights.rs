@@ -36,7 +36,7 @@ pub(super) async fn leave_out(api: &Api, kinds: &Kinds, objects: &mut [PlannedOb
         };
         let wanted = serde_json::from_slice(&object.bytes).unwrap_or_default();
         if account.loses(&live.value(), &wanted) {
-            object.leave("this restore has its rights by it, and would have less");
+            object.leave("overwriting it would remove RBAC permissions that this restore uses");
         }
     }
 }
@@ -92,7 +92,7 @@ impl Account {
                 }
             });
             if let Err(failure) = all.await {
-                tracing::debug!(%failure, "who has which rights is not known");
+                tracing::debug!(%failure, "cannot determine the RBAC permissions of the restore");
             }
         }
         rights

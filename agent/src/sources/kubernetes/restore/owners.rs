@@ -33,7 +33,7 @@ impl Work<'_> {
             Some(kind) => Some(kind.clone()),
             None => served(&*self.kinds.read().await, object),
         };
-        let Some(kind) = &kind else { return Done::failed("its kind is not served") };
+        let Some(kind) = &kind else { return Done::failed("the cluster does not serve its kind") };
         let mut again = object.clone();
         match kind.read(self.api, &object.name).await {
             Ok(there) => {
@@ -41,7 +41,7 @@ impl Work<'_> {
                 let is_alike = live.is_some_and(|live| live.is_but_for_owners(&object.bytes));
                 if found != Found::Same && !is_alike {
                     return Done::failed(
-                        "it changed after the plan was made and was left as it is",
+                        "it changed after the restore was planned, and was not overwritten",
                     );
                 }
                 again.live = Some(Live::of(kind, there));
@@ -54,8 +54,8 @@ impl Work<'_> {
         if done.note.is_empty() {
             let named_none = object.owner_uids.is_empty() && !object.is_released;
             done.note = match named_none {
-                true => "it did not name its owner".to_owned(),
-                false => "it named what is gone, by its UID".to_owned(),
+                true => "its owner reference was missing".to_owned(),
+                false => "it referred to the UID of a deleted object".to_owned(),
             };
         }
         done
@@ -95,7 +95,7 @@ impl Work<'_> {
         };
         let (outcome, note) = match named.outcome {
             Outcome::Failed => {
-                let note = format!("it is there without its owner: {}", named.note);
+                let note = format!("its owner reference could not be restored: {}", named.note);
                 (Outcome::NotEqual, note)
             }
             _ => (result.outcome, result.note.clone()),

@@ -163,14 +163,14 @@ pub(super) async fn plan(
             None if defined.contains(&object.name.kind) => {
                 object.settle_status(as_content.contains(&object.name.kind));
                 (object.action, object.reason) =
-                    (Action::Create, "its kind comes with its definition".to_owned());
+                    (Action::Create, "its CRD is restored first".to_owned());
             }
             None => {
                 object.action = Action::Refused;
                 object.reason = match kinds.is_silent(&object.name.kind.group) {
-                    true => "the server behind its group does not answer".to_owned(),
+                    true => "the API server for its group is not responding".to_owned(),
                     false => format!(
-                        "this cluster does not serve {}, and no definition of it is restored",
+                        "the cluster does not serve {}, and the restore includes no CRD for it",
                         object.name.kind
                     ),
                 };
@@ -198,7 +198,7 @@ pub(super) async fn plan(
             Ok(seen) => seen,
             Err(failure) => {
                 object.action = Action::Refused;
-                object.reason = format!("what is there cannot be read: {failure}");
+                object.reason = format!("cannot read the existing object: {failure}");
                 continue;
             }
         };
@@ -212,16 +212,17 @@ pub(super) async fn plan(
         }
         if found != Found::Same && kind.is_view() {
             object.action = Action::Skip;
-            object.reason = "the server only shows such objects, and nobody makes them".to_owned();
+            object.reason = "objects of this kind are read-only views".to_owned();
         } else if found != Found::Same && !(kind.can("create") && kind.can("patch")) {
             object.action = Action::Refused;
-            object.reason = "the server does not let objects of this kind be made".to_owned();
+            object.reason =
+                "the API server does not allow creating or patching this kind".to_owned();
         }
         if let Some(live) = &live {
             let fields = live.differing(object);
             if seen.is_unfinished && object.is_begun(live) {
                 (object.action, object.is_unfinished) = (Action::Create, true);
-                object.reason = "a restore made it, and did not come to its end".to_owned();
+                object.reason = "an interrupted restore created it".to_owned();
             }
             object.reason = format!("{}: {}", object.reason, fields.join(", "));
             if object.action == Action::Overwrite
@@ -230,7 +231,7 @@ pub(super) async fn plan(
             {
                 object.action = Action::Refused;
                 object.reason =
-                    format!("it is bound to the claim {claim} now, which would lose it");
+                    format!("it is now bound to the PVC {claim}, which would lose its volume");
             }
         }
         if let Some(live) = &live
@@ -246,17 +247,17 @@ pub(super) async fn plan(
             || object.action == Action::Conflict;
         let why = match options.choice.include.is_empty() && is_wanted {
             true if is_other && decide::is_of_one_cluster(&object.name) => {
-                "it says how the cluster is run that it was in"
+                "it configures the original cluster"
             }
             true if object
                 .owners
                 .iter()
                 .any(|owner| decide::is_pod(owner) && !pods.contains(owner)) =>
             {
-                "a pod made it for itself, and another one in its place does so again"
+                "it is owned by a pod, and a replacement pod recreates it"
             }
             true if made::empties_volume(&object.name) => {
-                "the cluster makes such a pod to empty a volume"
+                "it is a volume recycler pod, which Kubernetes creates"
             }
             _ => continue,
         };
@@ -312,7 +313,8 @@ impl PlannedObject {
     pub(super) fn leave(&mut self, why: &str) {
         self.action = Action::Skip;
         self.is_left = true;
-        self.reason = format!("{why}: --include NAME restores it all the same");
+        self.reason =
+            format!("{why}; to restore it anyway, name it as KIND/NAME or with --include");
     }
 
     pub(super) const fn is_copy(&self) -> bool {
@@ -516,10 +518,10 @@ async fn read(
         let (name, left_behind) = moves.apply(&original, &mut value);
         let mut remark = "";
         if for_others && original.kind.is("", "PersistentVolume") {
-            remark = "made again for its claim: what is on it comes back if its disk was kept";
+            remark = "recreated for its PVC; its data is available only if the disk still exists";
         }
         if is_other && given::keep_data(&original.kind, &mut value) {
-            remark = "its policy is Retain here: what the storage has of it may belong to the other cluster";
+            remark = "its policy is set to Retain, because the original cluster may still use the storage";
         }
         let copied_from = (name != original).then(|| original.namespace.unwrap_or(original.name));
         if copied_from.is_some() {

@@ -82,11 +82,11 @@ impl Work<'_> {
 fn leave_open(kind: &KindName, object: &mut Value, words: &str) -> Option<&'static str> {
     if words.contains("clusterIP") && !is_immutable(words) {
         return given::leave_address_open(kind, object)
-            .then_some("with another cluster IP: its own is not free here");
+            .then_some("it has a new cluster IP, because the original address is not available");
     }
     (words.contains("priority admission controller computed")
         && given::leave_priority_open(kind, object))
-    .then_some("with the priority that its class has now, which is another one")
+    .then_some("it has the current priority of its PriorityClass, which has changed")
 }
 
 /// Whether a quota refuses an object only because it counts the one, too, that this one takes the place of.

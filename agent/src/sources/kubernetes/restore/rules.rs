@@ -66,7 +66,7 @@ impl Work<'_> {
             let tried = match is_as_kept {
                 true => self.without_rules(&name, &kind, &places, done).await,
                 false => {
-                    let why = "it is older than a rule of its definition, which is not as the point has it";
+                    let why = "it predates a validation rule of its CRD, and the CRD differs from the backup";
                     Err(why.to_owned())
                 }
             };
@@ -88,8 +88,8 @@ impl Work<'_> {
         done: &mut BTreeMap<usize, Done>,
     ) -> Result<(), String> {
         let definitions = self.kinds.read().await.get(&name.kind).cloned();
-        let definitions = definitions.ok_or("definitions are not served")?;
-        let words = |failure: ApiFailure| format!("its definition: {failure}");
+        let definitions = definitions.ok_or("the cluster does not serve CRDs")?;
+        let words = |failure: ApiFailure| format!("cannot access its CRD: {failure}");
         let there = definitions.read(self.api, name).await.map_err(words)?;
         let mut loose = there.clone();
         take_out(&mut loose);
@@ -109,7 +109,8 @@ impl Work<'_> {
         }
         let result = self.give_rules_back(&definitions, name, &there).await;
         result.map_err(|failure| {
-            format!("its definition {name} is WITHOUT ITS RULES: {failure}; restore that again")
+            format!("THE VALIDATION RULES of its CRD {name} WERE REMOVED and could not be put back: {failure}; \
+             restore the CRD again")
         })?;
         // What is read before that is not what will be read.
         let begun = Instant::now();

@@ -13,9 +13,9 @@ use crate::kubernetes::select::names;
 use crate::patterns::Patterns;
 use crate::restore::Action;
 
-const LEFT: &str = "it ran to its end, and its controller would take it for a new order";
-const ASKED_FOR: &str = "it ran to its end, which its status says since right after it was made: see whether its \
-                         controller began before";
+const LEFT: &str = "it has already finished, and its controller would run it again";
+const ASKED_FOR: &str = "it had already finished, but its status was set only after it was created; check whether its controller \
+ started it again";
 
 impl PlannedObject {
     /// Whether it is a run that came to its end, where the point says that.

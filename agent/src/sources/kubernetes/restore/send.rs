@@ -84,7 +84,7 @@ impl Sender<'_> {
         let as_it_is = async || {
             let now = kind.read(self.api, &object.name).await?;
             if !Live::of(kind, now.clone()).is_but_for_owners(&there.bytes) {
-                return Err(ApiFailure::Conflict("it was changed meanwhile".to_owned()));
+                return Err(ApiFailure::Conflict("it changed during the restore".to_owned()));
             }
             Ok(now)
         };
@@ -175,7 +175,7 @@ impl Sender<'_> {
             there = kind.read(self.api, name).await?;
             if Live::of(kind, there.clone()).bytes != live.bytes {
                 return Err(ApiFailure::Invalid(
-                    "it was overwritten in part, and somebody changed it meanwhile: restore it again"
+                    "it was partly overwritten, and then changed by another client; restore it again"
                         .to_owned(),
                 ));
             }
@@ -218,8 +218,9 @@ impl Sender<'_> {
                 Err(failure) => return Err(failure),
                 Ok(_) if begun.elapsed() > GONE_DEADLINE => {
                     return Err(ApiFailure::Invalid(
-                        "it was deleted to be made anew, and is not gone: a finalizer keeps it, or the \
-                         cluster's kube-controller-manager does not run; start the restore again when it is gone"
+                        "it was deleted for recreation but still exists: a finalizer is blocking the \
+                         deletion, or kube-controller-manager is not running. Run the restore again when \
+                         it is gone"
                             .to_owned(),
                     ));
                 }
@@ -235,7 +236,7 @@ impl Sender<'_> {
         for (kind, name, uid) in made {
             let deleted = self.delete_one(&name, &kind, &uid, DeleteParams::background()).await;
             if let Err(failure) = deleted {
-                left = Some(format!("{name}, which it had made, could not be deleted: {failure}"));
+                left = Some(format!("cannot delete its dependent {name}: {failure}"));
             }
         }
         left

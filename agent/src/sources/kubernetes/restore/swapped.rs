@@ -7,8 +7,8 @@ use crate::kubernetes::controllers::vendor::{NEUVECTOR_LABELS, NEUVECTOR_STORE_S
 use crate::patterns::Patterns;
 use crate::restore::Action;
 
-const WHY: &str = "swapped under controllers that run, it breaks their admission webhooks; --to-neuvector puts it \
-                   safely";
+const WHY: &str = "replacing it while NeuVector's controllers run breaks their admission webhooks (--to-neuvector replaces \
+ it safely)";
 
 impl PlannedObject {
     /// Whether that Secret would become another.

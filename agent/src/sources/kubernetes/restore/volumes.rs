@@ -95,6 +95,7 @@ pub(super) async fn free_claims(api: &Api, kinds: &Kinds, objects: &mut [Planned
         let mut value: Value = serde_json::from_slice(&claim.bytes).unwrap_or_default();
         given::leave_open(&claim.name.kind, &mut value);
         claim.bytes = Arc::new(normal::encode(&value));
-        claim.remark = "it gets another volume: its own is not there, or another claim's";
+        claim.remark =
+            "it gets a new volume, because its original volume is missing or bound to another PVC";
     }
 }
