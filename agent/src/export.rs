@@ -77,7 +77,7 @@ pub enum ExportError {
     },
     /// Of a newer program.
     #[error(
-        "{} has the unsupported export version {found}; upgrade strongroom",
+        "{} has the unsupported export version {found}; use a newer strongroom",
         crate::shown::path(path)
     )]
     Version {

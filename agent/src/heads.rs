@@ -43,7 +43,7 @@ pub enum HeadsError {
     },
     /// Of a newer program.
     #[error(
-        "the pin store {} has the unsupported version {found}; upgrade strongroom",
+        "the pin store {} has the unsupported version {found}; use a newer strongroom",
         crate::shown::path(path)
     )]
     Version {
