@@ -33,8 +33,8 @@ async fn advice_on_origin_and_freshness_ends_when_this_machine_knows_the_cluster
     let unproven = async |at: &str| {
         let which = ["restore", "--cluster", cluster, "--at", at, "--dry-run"];
         let words = [&which[..], &["--to", text(&out), "--recovery-key", text(&key)]].concat();
-        let told = for_people(&cli, &words).await.success().stderr;
-        ["origin: unproven", "freshness: unproven"].map(|words| told.contains(words))
+        let told = for_people(&cli, &words).await.success().stdout;
+        ["origin: unverified", "freshness: unverified"].map(|words| told.contains(words))
     };
     assert_eq!(unproven(&moments[1]).await, [true, true]);
 

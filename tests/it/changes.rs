@@ -129,7 +129,7 @@ async fn changes_between_two_clusters_are_those_of_contents() {
     let (old, new) = (point(&one, one.backup().await), point(&other, other.backup().await));
     let diff = ["backup", "diff", &old, &new];
     let said = for_people(&[&other, &one], &diff).await.success().stdout;
-    let expected = "? file huge (may differ)\n    (not compared: under other keys, and large, 33.0 MiB both)\n\
+    let expected = "? file huge (may differ)\n    (not compared: large, and encrypted with different keys; same size, 33.0 MiB)\n\
                     ~ file menu (content)\n    @@ line 1\n    - soup\n    + stew\n\
                     ~ file other.key (content)\n    (secret content differs (hidden))\n\
                     - file soup\n+ file stew\n1 added, 1 removed, 2 changed, 1 not compared\n";

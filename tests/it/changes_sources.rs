@@ -152,7 +152,7 @@ async fn consul_changes_name_the_key_and_never_its_value() {
     let last = proved(&agent).await;
 
     let states = states(&agent, "kv/app/password").await;
-    assert_eq!(states[0]["note"], "what it holds differs (hidden)");
+    assert_eq!(states[0]["note"], "value differs (hidden)");
     let said = all_said(&agent, [first, last]).await;
     assert!(!said.contains("hunter") && !said.contains("aHVudGVy"), "{said}");
 

@@ -52,7 +52,7 @@ async fn choosing_to_leave_out_directories_keeps_the_files_beside_them() {
 
 #[tokio::test]
 async fn choosing_to_skip_what_differs_calls_it_different() {
-    const SAME: &str = "all of it is as in the newest point";
+    const SAME: &str = "already matches the newest backup";
     let fleet = Shared::fleet().await;
     let (agent, out) = point(&fleet).await;
     let to = out.join("there");
@@ -62,7 +62,7 @@ async fn choosing_to_skip_what_differs_calls_it_different() {
     for more in [&[][..], &["--dry-run"], &["--diff"]] {
         let told = told(&agent, &to, &[&["--on-conflict", "skip"], more].concat()).await;
         assert!(!told.contains(SAME) && !told.contains("all equal"), "{more:?}: {told}");
-        assert!(told.contains("1 item is not as in the point"), "{more:?}: {told}");
+        assert!(told.contains("1 item is different from the backup"), "{more:?}: {told}");
     }
     assert_eq!(std::fs::read(to.join("top")).expect("read"), b"mine");
 }
@@ -72,7 +72,7 @@ async fn choosing_and_leaving_out_the_same_is_answered_with_the_option_that_does
     let fleet = Shared::fleet().await;
     let (agent, out) = point(&fleet).await;
     let hidden = agent.restore(&["--include", "/d/e/f3", "--exclude", "d/*"], &out).await;
-    let parts = ["d/e/f3", "--exclude d/* leaves it out"];
+    let parts = ["d/e/f3", "--exclude d/* excludes it"];
     hidden.assert_refused("what is left out", Code::NothingMatches, &parts);
     assert!(!hidden.error().1.contains("--include"), "{hidden:?}");
 }

@@ -354,7 +354,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     let whole = restore(&agent, &server, &["--on-conflict", "skip"]).await;
     let (code, words) = whole.error();
     assert_eq!((whole.exit, code.as_str()), (6, "PARTIAL"), "{words}");
-    assert!(words.contains("source kubernetes had: it is unproved"), "{words}");
+    assert!(words.contains("source kubernetes is incomplete"), "{words}");
     let part = ["--kind", "Secret", "-n", "strongroom", "--on-conflict", "skip"];
     let _ = restore(&agent, &server, &part).await.success();
 

@@ -27,7 +27,7 @@ async fn kubernetes_objects_that_a_policy_chose_come_back_without_their_namespac
         assert_eq!(outcome(&report, path), "created", "{}", note(&report, path));
     }
     let words = note(&report, "core/Namespace/shop");
-    assert!(words.contains("the point does not have it"), "{words}");
+    assert!(words.contains("not in the backup"), "{words}");
 }
 
 #[tokio::test]
@@ -49,7 +49,7 @@ async fn kubernetes_accounts_that_come_back_without_rights_say_so() {
     server.delete(&format!("{rights}/ingress")).await;
     let report = restore(&agent, &server, &["-n", "default"]).await.success().json();
     let words = note(&report, "core/ServiceAccount/default/ingress");
-    assert!(words.contains("it has no rights by"), "{words}");
+    assert!(words.contains("lacks the permissions from"), "{words}");
     assert_eq!(note(&report, "core/ServiceAccount/default/metrics"), "");
     let path = "rbac.authorization.k8s.io/ClusterRoleBinding/ingress";
     let report = restore(&agent, &server, &["--include", path]).await.success().json();

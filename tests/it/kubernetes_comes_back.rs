@@ -193,7 +193,7 @@ async fn classes_made_anew_come_back(server: &KubeServer, agent: &Agent) {
     }
     let report = restore(agent, server, &["-n", "ranks"]).await.success().json();
     let words = note(&report, "core/Pod/ranks/first");
-    assert!(words.contains("the priority that its class has now"), "{words}");
+    assert!(words.contains("the current priority"), "{words}");
     assert_eq!(server.get(&format!("{pods}/first")).await["spec"]["priority"], 200);
     let recreate = ["--kind", "PriorityClass", "--on-conflict", "recreate"];
     let report = restore(agent, server, &recreate).await.success().json();
@@ -358,14 +358,17 @@ async fn guards_wait_for_what_they_would_refuse(server: &KubeServer, agent: &Age
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let path = "admissionregistration.k8s.io/ValidatingAdmissionPolicy/owner-label";
     let words = note(&done.json(), path);
-    assert!(words.contains("it waits, since core/ConfigMap/quay/"), "{words}");
+    assert!(words.contains("postponed because it could reject core/ConfigMap/quay/"), "{words}");
     assert!(done.stderr.contains(&format!(" --include {path}")), "{}", done.stderr);
     let done = restore(agent, server, &[]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let report = done.json();
     for kind in ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"] {
         let path = format!("admissionregistration.k8s.io/{kind}/owner-label");
-        assert!(note(&report, &path).contains("it waits, since core/"), "{report}");
+        assert!(
+            note(&report, &path).contains("postponed because it could reject core/"),
+            "{report}"
+        );
     }
     change(server, &format!("{maps}/held"), |held| held["metadata"]["finalizers"] = json!([]))
         .await;
@@ -375,7 +378,10 @@ async fn guards_wait_for_what_they_would_refuse(server: &KubeServer, agent: &Age
     let urgent = ["-n", "quay", "--kind", "ConfigMap"];
     let report = restore(agent, server, &urgent).await.success().json();
     let words = note(&report, "core/Namespace/quay");
-    assert!(words.contains("comes with the rest, since core/Pod/quay/older"), "{words}");
+    assert!(
+        words.contains("settings are postponed because it could reject core/Pod/quay/older"),
+        "{words}"
+    );
     let labels = server.get(&quay).await["metadata"]["labels"].clone();
     assert_eq!((&labels["strict"], &labels[enforce]), (&json!("yes"), &Value::Null));
     let done = restore(agent, server, &["-n", "quay", "--kind", "Namespace"]).await;
@@ -389,7 +395,7 @@ async fn guards_wait_for_what_they_would_refuse(server: &KubeServer, agent: &Age
     let done = restore_by(agent, &proxy.kubeconfig(), &[]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
     let words = note(&done.json(), "core/Namespace/quay");
-    assert!(words.contains("core/Pod/quay/older, which it may refuse, is not there"), "{words}");
+    assert!(words.contains("could reject core/Pod/quay/older"), "{words}");
     assert!(server.has(&format!("{}/owner-label", policies[0])).await, "it is not for pods");
     let report = restore(agent, server, &[]).await.success().json();
     assert_eq!(outcome(&report, "core/Namespace/quay"), "created");
@@ -429,10 +435,10 @@ async fn a_copy_names_its_own_namespace(server: &KubeServer, agent: &Agent) {
         json!({"db": "postgres://db.second.svc:5432/first", "cache": "redis://cache.first:6379"});
     assert_eq!(copied["data"], expected);
     let words = note(&report, "core/ConfigMap/second/app");
-    assert!(words.contains("a namespace that was moved, in data.cache"), "{words}");
+    assert!(words.contains("the original namespace: data.cache"), "{words}");
     let words = note(&report, "core/ServiceAccount/second/robot");
     assert!(
-        words.contains("no rights by rbac.authorization.k8s.io/ClusterRoleBinding/robots"),
+        words.contains("permissions from rbac.authorization.k8s.io/ClusterRoleBinding/robots"),
         "{words}"
     );
     // Of all there is, only what is in it moves, as long as it is there itself.
@@ -441,7 +447,7 @@ async fn a_copy_names_its_own_namespace(server: &KubeServer, agent: &Agent) {
     let report = restore(agent, server, &all).await.success().json();
     assert_eq!(outcome(&report, binding), "unchanged");
     let words = note(&report, binding);
-    assert!(words.contains("it is for first, which is still there, and not for second"), "{words}");
+    assert!(words.contains("namespace first, not to second"), "{words}");
     // A slip would restore over the first one.
     let slip = ["-n", "first", "--map-namespace", "frist=second", "--on-conflict", "overwrite"];
     let refused = restore(agent, server, &slip).await;

@@ -63,11 +63,7 @@ async fn kubernetes_what_a_server_adds_by_a_new_default_is_no_difference() {
     server.delete(&ship("lost")).await;
 
     let refused = restore(&agent, &server, &["-n", "shop"]).await;
-    refused.assert_refused(
-        "one was changed",
-        Code::Conflict,
-        &["in 1 place,", "Ship/shop/changed"],
-    );
+    refused.assert_refused("one was changed", Code::Conflict, &["in 1 item,", "Ship/shop/changed"]);
     let part = ["-n", "shop", "--on-conflict", "skip"];
     let report = restore(&agent, &server, &part).await.success().json();
     for (name, expected) in

@@ -114,13 +114,13 @@ async fn kubernetes_the_volume_of_a_claim_that_is_left_out_is_not_made() {
     let refused = restore(&agent, &server, &["--kind", "PersistentVolume"]).await;
     let (code, message) = refused.error();
     assert_eq!((refused.exit, &*code), (5, "NOTHING_MATCHES"), "{message}");
-    assert!(message.contains("its claim is left out"), "{message}");
+    assert!(message.contains("its PVC is skipped"), "{message}");
     for chosen in [&["-n", "shop"][..], &[]] {
         let report = restore(&agent, &server, chosen).await.success().json();
         assert!(!server.has(&gone[2]).await, "{chosen:?}");
         if chosen.is_empty() {
             let words = note(&report, "core/PersistentVolume/scratch");
-            assert!(words.contains("its claim is left out"), "{words}");
+            assert!(words.contains("its PVC is skipped"), "{words}");
         }
     }
     // Who asks for it gets it.

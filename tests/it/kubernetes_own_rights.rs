@@ -58,7 +58,7 @@ async fn kubernetes_a_restore_keeps_the_rights_that_it_works_by() {
         let report = restore_by(&agent, &kubeconfig, &arguments).await.success().json();
         assert_eq!(outcome(&report, role), "skipped", "{}", note(&report, role));
         let words = note(&report, role);
-        assert!(words.contains("has its rights by it"), "{words}");
+        assert!(words.contains("permissions that this restore uses"), "{words}");
     }
     assert!(server.has(&format!("{maps}/lost")).await);
     // Whoever has rights of their own may want the old ones.

@@ -51,7 +51,7 @@ async fn kubernetes_what_an_object_owns_survives_that_it_is_made_anew() {
     let report = restore(&agent, &server, &["-n", "shop"]).await.success().json();
     assert_eq!(outcome(&report, "core/ConfigMap/shop/parent"), "created");
     let words = note(&report, "core/Secret/shop/child");
-    assert!(words.contains("named what is gone"), "{words}");
+    assert!(words.contains("UID of a deleted object"), "{words}");
     let child = format!("{secrets}/child");
     let (parent, owner) =
         (uid(&server, &path("parent")).await, server.get(&child).await["metadata"].clone());
@@ -188,7 +188,7 @@ async fn kubernetes_workloads_and_services_come_back_also_beside_the_first_ones(
     let report =
         restore(&agent, &server, &["--kind", "Service", "-n", "shop"]).await.success().json();
     let words = note(&report, "core/Service/shop/inner");
-    assert!(words.contains("another cluster IP"), "{words}");
+    assert!(words.contains("a new cluster IP"), "{words}");
 
     // Of another type since, with a port on each node that its own type may not have.
     let opened = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "inner"},

@@ -104,8 +104,8 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
     }
     let out = agent.directory().join("nothing");
     for (more, said) in [
-        (&["--kind", "Secret", "--label", "foo=bar"][..], "nothing in the point matches"),
-        (&["--source", "nosuch"], "no source nosuch: it has kubernetes"),
+        (&["--kind", "Secret", "--label", "foo=bar"][..], "nothing in the backup matches"),
+        (&["--source", "nosuch"], "no source nosuch; its sources are kubernetes"),
     ] {
         let done = agent.restore(more, &out).await;
         done.assert_refused(&format!("{more:?}"), Code::NothingMatches, &[said]);
@@ -114,7 +114,7 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
     // Whoever types it may want everything, and `kubectl` means a few kinds.
     let all = ["--kind", "all"];
     for done in [agent.restore(&all, &out).await, restore(&agent, &server, &all).await] {
-        done.assert_refused("all", Code::InvalidArgument, &["Secrets", "leave --kind out"]);
+        done.assert_refused("all", Code::InvalidArgument, &["Secrets", "omit --kind"]);
     }
 
     // Gone, and back: only what was asked for.
@@ -288,7 +288,7 @@ async fn kubernetes_a_restored_volume_is_bound_to_its_restored_claim_and_not_rel
     let report = restore(&agent, &server, &["-n", "shop"]).await.success().json();
     assert_eq!(outcome(&report, "core/PersistentVolume/disk"), "created");
     let words = note(&report, "core/PersistentVolumeClaim/shop/other");
-    assert!(words.contains("it gets another volume"), "{words}");
+    assert!(words.contains("it gets a new volume"), "{words}");
     assert_eq!(server.get(&other).await["spec"]["volumeName"], Value::Null);
     until("they are bound again", bound).await;
 }
@@ -625,7 +625,9 @@ async fn kubernetes_prometheus_comes_back_into_an_empty_cluster_with_the_recover
     other[9] = "another";
     let refused = agent.cli.run(&other).await;
     assert_eq!(refused.error().0, "WRONG_CLUSTER", "{}", refused.stderr);
-    assert!(refused.error().1.contains("\"another\", and the kubeconfig leads to \"test\""));
+    assert!(
+        refused.error().1.contains("\"another\", but the kubeconfig points to cluster \"test\"")
+    );
     let done = agent.cli.run(&arguments).await;
     let report = done.success().json();
     let made = report["totals"]["create"].as_u64().expect("a number");
@@ -755,7 +757,8 @@ async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
     assert_eq!(done.exit, 6, "{}", done.stderr);
     let words = note(&done.json(), "core/ConfigMap/shop/picky");
     assert!(
-        words.contains("not for this cluster") && words.contains("was left as it is"),
+        words.contains("not for this cluster")
+            && words.contains("the existing object was not changed"),
         "{words}"
     );
     assert_eq!(uid().await, before);

@@ -68,7 +68,7 @@ async fn kubernetes_what_ran_to_its_end_does_not_run_again() {
         let expected = if is_over { "skipped" } else { "created" };
         assert_eq!(outcome(&report, name), expected, "{name}: {}", note(&report, name));
         assert_eq!(server.has(path).await, !is_over, "{name}");
-        assert_eq!(note(&report, name).contains("ran to its end"), is_over, "{name}");
+        assert_eq!(note(&report, name).contains("already finished"), is_over, "{name}");
     }
     // A copy would run as well.
     let copy = ["-n", "shop", "--map-namespace", "shop=yard"];

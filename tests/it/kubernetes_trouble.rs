@@ -504,7 +504,7 @@ async fn kubernetes_a_restore_reports_what_cannot_be_read_and_what_is_not_equal_
     let report = done.json();
     for (path, expected, words) in [
         ("core/ServiceAccount/shop/robot", "failed", "no permission to get serviceaccounts"),
-        ("core/Secret/shop/db", "not-compared", "it was written, and cannot be read now"),
+        ("core/Secret/shop/db", "not-compared", "it was written, but cannot be read now"),
         ("core/ConfigMap/shop/app", "not-equal", "it differs in data.k"),
     ] {
         assert_eq!(outcome(&report, path), expected, "{path}: {}", note(&report, path));

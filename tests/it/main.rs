@@ -67,6 +67,7 @@ mod kubernetes_lost;
 mod kubernetes_own_rights;
 mod kubernetes_owned;
 mod kubernetes_restore;
+mod kubernetes_restore_operands;
 mod kubernetes_runs;
 mod kubernetes_store_secret;
 mod kubernetes_stored;

@@ -24,7 +24,7 @@ async fn not_proved_the_newest_point_is_restored_and_the_newest_proved_one_is_na
     let out = fleet.scratch("out");
     let whole = agent.restore(&[], &out.join("whole")).await;
     whole.assert_refused("not proved", Code::Partial, &["source data"]);
-    assert!(whole.stderr.contains(&format!("--point {proved} restores that")), "{whole:?}");
+    assert!(whole.stderr.contains(&format!("pass --point {proved}")), "{whole:?}");
     assert_eq!(std::fs::read_to_string(out.join("whole/conf/a")).expect("restored"), "third");
     // Before anything is touched, and for a part, which ends with 0.
     for more in [&["--dry-run"][..], &["--include", "b"]] {

@@ -283,7 +283,7 @@ async fn vault_with_auto_unseal_is_kept_unproved_comes_back_and_is_refused_when_
     let mut fresh = Vault::empty(test, plan).await.expect("it started once");
     let done = restore(&agent, point, &["--to-vault", "--vault-address", &fresh.address(0)]).await;
     // All of it is back, of a point that says of itself that it is not proved.
-    done.assert_refused("the whole state", Code::Partial, &["the restore is done"]);
+    done.assert_refused("the whole state", Code::Partial, &["the restore finished"]);
     assert_eq!(outcome(&done.json(), "vault.snap"), "created");
     fresh.root.clone_from(&vault.root);
     assert_eq!(fresh.get("secret/first").await["is"], "there");

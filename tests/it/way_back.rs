@@ -128,7 +128,7 @@ async fn no_such_point(cli: &Cli, kek: &Path, out: &Path) {
             "before the first point",
             &["--cluster", "harbour", "--at", "2001-01-01T12:00:00Z"],
             Code::PointNotFound,
-            "harbour has no recovery point at or before 2001-01-01",
+            "harbour has no backup at or before 2001-01-01",
         ),
         (
             "a local time before the first point",
@@ -140,7 +140,7 @@ async fn no_such_point(cli: &Cli, kek: &Path, out: &Path) {
             "nothing matches",
             &["--cluster", "harbour", "--include", "no/such/*"],
             Code::NothingMatches,
-            "patterns",
+            "matches the selection",
         ),
     ];
     let mut problems = Problems::default();

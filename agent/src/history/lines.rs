@@ -273,11 +273,14 @@ mod tests {
     fn a_file_has_lines_unless_it_is_secret_or_binary() {
         let lines = told(b"1\n2\n3\n4\nsoup\n", b"1\n2\n3\n4\nstew\n", false).lines;
         assert_eq!(lines, ["@@ line 3", "  3", "  4", "- soup", "+ stew"]);
-        assert_eq!(told(b"a", b"a\n", false).lines[1..], ["- a [no line end]", "+ a"]);
+        assert_eq!(
+            told(b"a", b"a\n", false).lines[1..],
+            ["- a [no newline at end of file]", "+ a"]
+        );
         for (told, note) in [
             (told(b"soup\n", b"stew\n", true), HIDDEN),
             (told(b"soup\n", b"\0", false), "binary content differs, 5 B -> 1 B"),
-            (told(b"\xff", b"\xfe", false), "binary content differs, 1 B both"),
+            (told(b"\xff", b"\xfe", false), "binary content differs, same size, 1 B"),
         ] {
             assert_eq!((told.lines.len(), told.note.as_deref()), (0, Some(note)));
         }

@@ -141,7 +141,7 @@ async fn what_was_done_before_a_target_failed_is_compared_and_told() {
     let error = done.unwrap_err();
     assert_eq!(error.code(), Code::StaleEpoch);
     assert_eq!(error.safety_files(), [std::path::PathBuf::from("a")]);
-    assert!(error.to_string().ends_with("is kept in a; a is restored"), "{error}");
+    assert!(error.to_string().ends_with("is saved in a; a was restored"), "{error}");
     // Where nothing was done there is nothing to tell.
     let (done, steps) = restore([(Action::Create, "apply"), (Action::Create, "")]).await;
     assert_eq!(steps, "keep a, keep b, apply a");

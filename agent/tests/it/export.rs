@@ -109,13 +109,16 @@ async fn export_cut_short_at_any_block_is_refused() {
     }
     for (begin, said) in [
         (&b""[..], "it is empty"),
-        (b"\x1f\x8b\x08\x00", "packed with gzip: unpack it"),
-        (b"\x28\xb5\x2f\xfd\x04", "packed with zstd: unpack it"),
+        (b"\x1f\x8b\x08\x00", "with gunzip"),
+        (b"\x28\xb5\x2f\xfd\x04", "with unzstd"),
         (b"srshare1", "does not begin with point.json"),
     ] {
         std::fs::write(&cut, begin).unwrap();
         let foreign = ExportPointStore::open(&cut, &story.env).await.err().unwrap().to_string();
-        assert!(foreign.contains("is no strongroom export") && foreign.contains(said), "{foreign}");
+        assert!(
+            foreign.contains("is not a strongroom export") && foreign.contains(said),
+            "{foreign}"
+        );
         let partial = ExportPointStore::open_partial(&cut, &story.env).await.err().unwrap();
         assert_eq!(partial.to_string(), foreign);
     }

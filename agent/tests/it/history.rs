@@ -41,7 +41,10 @@ async fn history_passes_over_points_that_go_while_it_reads() {
     });
     let told = history::tell(&comparisons.collect::<Vec<_>>(), Detail::default()).await.unwrap();
     assert_eq!(told[1][0].lines, ["@@ line 1", "- stew", "+ fish"]);
-    assert!(told[2][0].note.as_ref().unwrap().starts_with("not read from point 1"), "{told:?}");
+    assert!(
+        told[2][0].note.as_ref().unwrap().starts_with("cannot read it from backup 1"),
+        "{told:?}"
+    );
 
     // Only what is not listed any more was removed: all else is damage.
     unread.extend(told[2][0].unread.clone());
