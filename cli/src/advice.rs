@@ -78,9 +78,10 @@ fn wrong_file(error: &CliError, all: &[Given]) -> Option<CliError> {
         let option = given.option.as_ref().map(|option| format!("{option}: ")).unwrap_or_default();
         let takes_it = |other: &&Given| matches!(other.takes, Takes::File(of) if of[0] == is);
         let other = all.iter().find(takes_it).and_then(|other| other.option.as_ref());
-        let other = other.map(|other| format!("; this file goes with {other}")).unwrap_or_default();
+        let other =
+            other.map(|other| format!("; this file belongs with {other}")).unwrap_or_default();
         let words = format!("{option}{} is {}, not {what}", shown::path(path), is.words().0);
-        Some(CliError::new(code, words).with_remedy(format!("give {source}{other}")))
+        Some(CliError::new(code, words).with_remedy(format!("pass {source}{other}")))
     })
 }
 

@@ -14,14 +14,15 @@ use crate::verbs::{
     about, agent, audit, backup, cluster, consul, coordinator, explain, finding, fleet, key,
     neuvector, node, operator, pending, restore, snapshot, source, status, vault,
 };
-use crate::{dev, exit_codes, output};
+use crate::{dev, exit_codes, help, output};
 
-/// Keeps the configuration of Kubernetes clusters, and the keys that open it, sealed on three or more coordinators.
+/// Make encrypted backups of Kubernetes cluster configuration and secrets
 #[derive(Debug, Parser)]
 #[command(
     name = "strongroom",
     version = about::version_text(),
-    after_help = exit_codes::HELP,
+    // For the manual page; `help::lay_out` replaces the top-level help.
+    after_help = exit_codes::help(),
     subcommand_required = true,
     arg_required_else_help = true
 )]
@@ -43,7 +44,7 @@ const COMMON: &str = "Common options";
 /// What is common to all verbs.
 #[derive(Debug, Args)]
 pub struct Global {
-    /// Directory with operator.toml: coordinators, certificate and pinned heads
+    /// Directory with your operator.toml and certificate
     /// [default: ~/.config/strongroom]
     #[arg(
         long,
@@ -66,7 +67,7 @@ pub struct Global {
         value_name = "FORMAT"
     )]
     pub output: Format,
-    /// Form of the log on standard error: `text` or `json`
+    /// Format of the log on standard error: text or json
     #[arg(
         long,
         global = true,
@@ -78,8 +79,8 @@ pub struct Global {
         value_name = "FORMAT"
     )]
     pub log: LogFormat,
-    /// What is logged: error, warn, info, debug, or a filter as `info,openraft=warn`
-    /// [default: info for `run`, error for all else]
+    /// Log level, or a filter such as info,openraft=warn
+    /// [default: info for servers, error for other commands]
     #[arg(
         long,
         global = true,
@@ -123,72 +124,75 @@ pub enum LogFormat {
 /// The verbs.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a coordinator
+    /// Run, join or recover a coordinator (a backup server)
     #[command(subcommand)]
     Coordinator(coordinator::Verb),
-    /// Found a fleet, and look after it as a whole
+    /// Initialize and manage the fleet
     #[command(subcommand)]
     Fleet(fleet::Verb),
-    /// Prepare or run the agent of a cluster
+    /// Enroll and run the agent that backs up a cluster
     #[command(subcommand)]
     Agent(agent::Verb),
-    /// Make, check and use the recovery key
+    /// Create, verify and rotate encryption keys
     #[command(subcommand)]
     Key(key::Verb),
-    /// Register and list workload clusters
+    /// Enroll, list and manage clusters
     #[command(subcommand)]
     Cluster(cluster::Verb),
-    /// Say what is kept of which clusters, and for how long
+    /// Manage retention policies
     #[command(subcommand)]
     Policy(crate::verbs::policy::Verb),
-    /// Let operators in, list them, and revoke what they have
-    #[command(subcommand)]
+    /// Add, list and revoke users
+    #[command(subcommand, visible_alias = "user")]
     Operator(operator::Verb),
-    /// List, approve and cancel acts that need a second admin and wait
+    /// List, approve and cancel changes that need a second admin
     #[command(subcommand)]
     Pending(pending::Verb),
-    /// Show leader, nodes, newest recovery point of each cluster, and findings
+    /// Show the health of the fleet and the latest backup of each cluster
     Status(status::StatusArgs),
-    /// Make, list, inspect and export recovery points
+    /// Create, list, compare, verify and export backups
     #[command(subcommand)]
     Backup(backup::Verb),
-    /// Say what changed in many clusters since a moment, newest first
+    /// Show what changed across clusters, newest first
     Changes(crate::verbs::changes::ChangesArgs),
-    /// Bring back a recovery point, whole or in part
+    /// Restore a backup, or selected objects and files from it
     Restore(Box<restore::RestoreArgs>),
-    /// Find what a cluster offers to be backed up
+    /// Discover what can be backed up in a cluster
     #[command(subcommand)]
     Source(source::Verb),
-    /// Open a snapshot file of Vault with its unseal keys; no fleet and no Vault is needed
+    /// Read a Vault snapshot file offline, using its unseal keys
     #[command(subcommand)]
     Vault(vault::Verb),
-    /// Read a snapshot file of Consul; no fleet and no Consul is needed
+    /// Read a Consul snapshot file offline
     #[command(subcommand)]
     Consul(consul::Verb),
-    /// Judge and read an export of NeuVector; no fleet and no controller is needed
+    /// Validate and read a NeuVector export offline
     #[command(subcommand)]
     Neuvector(neuvector::Verb),
-    /// Save the coordinators' state to a file, and check such files
+    /// Save, inspect and restore snapshots of the coordinators' state
     #[command(subcommand)]
     Snapshot(snapshot::Verb),
-    /// List what people should know, and clear what is dealt with
+    /// List and clear findings (problems that need attention)
     #[command(subcommand)]
     Finding(finding::Verb),
-    /// Say what a finding or an error code means, and what helps
+    /// Explain a finding, error code or exit code, and how to fix it
     Explain(explain::ExplainArgs),
-    /// List, verify and export who did what
+    /// List, verify and export the audit log
     #[command(subcommand)]
     Audit(audit::Verb),
-    /// Say who belongs to the coordinators, and look after one of them
+    /// Add, remove and maintain coordinator nodes
     #[command(subcommand)]
     Node(node::Verb),
-    /// Run a fleet of three and an agent on this machine and tell the product's story
+    /// Run a local demo fleet with example data; needs no Kubernetes
     Dev(dev::DevArgs),
-    /// Print the script by which a shell completes verbs, options, clusters and points
+    /// Print the shell completion script for bash, zsh or fish
     Completion(about::CompletionArgs),
     /// Write the manual pages
     Manual(about::ManualArgs),
-    /// Print the version of this program
+    /// Print the version and the git commit
+    #[command(after_help = "Examples:
+  # Also print the highest feature level that this binary supports
+  strongroom version -o json")]
     Version,
 }
 
@@ -204,7 +208,7 @@ pub enum Parsed {
 
 /// The verbs, with help that fits a terminal; into a pipe no line is broken.
 fn command() -> clap::Command {
-    Cli::command().term_width(output::columns().map_or(0, usize::from))
+    help::lay_out(Cli::command()).term_width(output::columns().map_or(0, usize::from))
 }
 
 /// Reads a command line, program name first.
@@ -214,7 +218,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Parsed {
         arguments.into_iter().map(|argument| at_home(argument, &home)).collect();
     match read(&arguments) {
         Ok(cli) => Parsed::Run(Box::new(cli)),
-        Err(error) if !error.use_stderr() => Parsed::Print(error.render().to_string()),
+        Err(error) if !error.use_stderr() => Parsed::Print(help::render(&error)),
         // A variable counts as an argument, and what says nothing else gets the same help as without it.
         Err(error) if error.kind() == ErrorKind::MissingSubcommand => {
             let mut command = without_empty_variables(command(), &|_| true);
@@ -266,19 +270,18 @@ fn read(arguments: &[OsString]) -> std::result::Result<Cli, clap::Error> {
 }
 
 fn refused(error: &clap::Error, arguments: &[OsString]) -> Parsed {
-    let text = error.render().to_string();
+    let text = help::render(error);
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-        let refusal = CliError::usage("a verb is missing").with_remedy(format!("\n{text}"));
+        let refusal = CliError::usage("a command is required").with_remedy(format!("\n{text}"));
         return Parsed::Refused(refusal, wanted_format(arguments));
     }
     // clap's text is "error: SENTENCE", then tips and usage after empty lines.
     let text = text.strip_prefix("error: ").unwrap_or(&text);
     let (sentence, rest) = text.split_once("\n\n").unwrap_or((text, ""));
     let sentence = sentence.split_whitespace().collect::<Vec<_>>().join(" ");
-    let rest = rest.split_whitespace().collect::<Vec<_>>().join(" ");
     let mut refusal = CliError::usage(sentence);
     if !rest.is_empty() {
-        refusal = refusal.with_remedy(rest);
+        refusal = refusal.with_remedy(format!("\n{rest}"));
     }
     Parsed::Refused(refusal, wanted_format(arguments))
 }

@@ -168,7 +168,10 @@ impl Offers {
             })),
             Some(Takes::Finding) => option.add(ArgValueCandidates::new(move || kinds().collect())),
             Some(Takes::FindingOrCode) => {
-                option.add(ArgValueCandidates::new(move || kinds().chain(codes()).collect()))
+                let topics = || [CompletionCandidate::new("exit-codes")];
+                option.add(ArgValueCandidates::new(move || {
+                    kinds().chain(codes()).chain(topics()).collect()
+                }))
             }
             _ if is_path && self.marks_paths => {
                 option.add(ArgValueCompleter::new(|typed: &OsStr| {

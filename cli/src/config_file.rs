@@ -44,8 +44,8 @@ fn remedy(message: &str) -> &'static str {
     } else if message.contains("missing field") {
         "add the key"
     } else if message.contains("invalid type") {
-        "give the key a value of the expected type"
+        "set the key to a value of the expected type"
     } else {
-        "correct the line; the file must be TOML"
+        "correct the line; the file must be valid TOML"
     }
 }

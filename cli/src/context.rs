@@ -69,8 +69,8 @@ impl Context {
     /// When none was given and there is no home directory.
     pub fn operator_dir(&self) -> Result<PathBuf> {
         self.operator_dir.clone().ok_or_else(|| {
-            CliError::usage("it is not known where operator.toml is")
-                .with_remedy("give --operator-dir DIR or set STRONGROOM_OPERATOR_DIR")
+            CliError::usage("cannot locate operator.toml: HOME is not set")
+                .with_remedy("pass --operator-dir DIR or set STRONGROOM_OPERATOR_DIR")
         })
     }
 
@@ -135,7 +135,7 @@ impl Context {
         let is_behind = match tokio::time::timeout(LOOK, looked).await {
             Ok(Ok(is_behind)) => is_behind,
             Ok(Err(error)) => {
-                self.screen.warn(&format!("the fleet's authority is not followed: {error}"));
+                self.screen.warn(&format!("cannot check for a new fleet CA: {error}"));
                 false
             }
             // The next verb asks again.
@@ -158,11 +158,9 @@ impl Context {
                     let _ = tokio::time::timeout(LOOK, renewal::look(&client)).await;
                 }
             }
-            Ok(Err(error)) => {
-                self.screen.warn(&format!("your certificate is not renewed: {error}"))
-            }
+            Ok(Err(error)) => self.screen.warn(&format!("cannot renew your certificate: {error}")),
             Err(_) => {
-                self.screen.warn("your certificate is not renewed: the fleet does not answer")
+                self.screen.warn("cannot renew your certificate: the coordinators did not respond")
             }
         }
     }

@@ -39,20 +39,25 @@ static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Take the tour, then try commands against the demo fleet
+  strongroom dev
+  # Test backup, failover and restore with your own files, then exit
+  strongroom dev --once --source ./manifests --restore-to ./restored --clean")]
 pub struct DevArgs {
-    /// Directory of everything this fleet keeps; used again on the next start
+    /// Directory for all data of the demo fleet; reused on the next start
     #[arg(long, value_name = "STATE", default_value = "state/dev")]
     pub data: PathBuf,
-    /// Tell the story once on --source, without a person, and end
+    /// Run the backup, failover and restore checks on --source, then exit
     #[arg(long, requires = "source", requires = "restore_to")]
     pub once: bool,
     /// With --once: the directory to back up; it is only read
     #[arg(long, value_name = "DIR", requires = "once")]
     pub source: Option<PathBuf>,
-    /// With --once: where its first recovery point is restored to; must be empty or absent
+    /// With --once: the directory to restore the first backup to; it must be empty or not exist
     #[arg(long, value_name = "OUT", requires = "once")]
     pub restore_to: Option<PathBuf>,
-    /// With --once: remove STATE at the end, if all went well
+    /// With --once: remove the --data directory if all checks pass
     #[arg(long, requires = "once")]
     pub clean: bool,
 }
@@ -70,9 +75,9 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
         told = tell(&job, &mut story, &interrupted) => told,
         () = interrupted.cancelled() => Err(CliError::new(
             proto_types::Code::Unavailable,
-            "interrupted before the end",
+            "interrupted",
         )
-        .with_remedy("start it again with the same directory; it goes on with a fresh cluster")),
+        .with_remedy("run it again with the same --data directory to continue with a new example cluster")),
     };
     let told = story.explain(told);
     let stopped = story.stop_all().await;

@@ -34,10 +34,10 @@ fn chosen(variables: impl IntoIterator<Item = (String, String)>) -> Result<Vec<(
         if !name.starts_with(PREFIX) {
             return Err(CliError::new(
                 Code::InvalidConfig,
-                format!("the environment sets {name}, which nothing knows"),
+                format!("unknown environment variable {name}"),
             )
             .with_remedy(format!(
-                "correct its name ({PREFIX}... sets keys of coordinator.toml), or unset it"
+                "correct the name or unset it; variables that set keys of coordinator.toml start with {PREFIX}"
             )));
         }
         settings.push((name, value));

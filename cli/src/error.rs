@@ -20,8 +20,7 @@ use crate::args::Format;
 /// Result of a verb.
 pub type Result<T> = std::result::Result<T, CliError>;
 
-const SCRUB: &str =
-    "`strongroom node scrub` finds damaged copies and repairs them from the other coordinators";
+const SCRUB: &str = "run `strongroom node scrub` to find damaged copies and repair them from the other coordinators";
 
 /// What ends a verb before its end.
 #[derive(Debug)]
@@ -54,7 +53,7 @@ impl CliError {
     /// Whoever read our output has gone, as `head` does: an end, not a failure.
     #[must_use]
     pub fn reader_gone() -> Self {
-        Self { silent: true, ..Self::new(Code::LocalIo, "nobody reads the output any more") }
+        Self { silent: true, ..Self::new(Code::LocalIo, "standard output was closed") }
     }
 
     /// The same error with this advice instead of the code's usual one.
@@ -91,9 +90,10 @@ impl CliError {
             Code::ClusterNotFound | Code::PointNotFound => {
                 let lists = [" `strongroom cluster list`", " `strongroom backup list`"];
                 if let Some(at) = lists.iter().find_map(|list| self.message.find(list))
-                    && self.message[..at].ends_with([';', ':'])
+                    && let Some(before) =
+                        self.message[..at].trim_end_matches(" run").strip_suffix([';', ':'])
                 {
-                    self.message.truncate(at - 1);
+                    self.message.truncate(before.len());
                 }
                 self
             }
@@ -152,7 +152,7 @@ impl CliError {
         let remedy = self.remedy.as_deref().or_else(|| match self.code {
             // What the system refused is no bug of ours.
             Code::Internal if self.message.contains("(os error ") => Some(
-                "mend what the system refused (room on the disk, open files, rights), then try again",
+                "check free disk space, the open file limit and file permissions, then try again",
             ),
             Code::Unavailable if self.message.contains("[bucket]") => Some(
                 "check `url`, `endpoint`, `region` and `credentials` in the [bucket] section of every coordinator's \
@@ -179,7 +179,7 @@ impl CliError {
             Format::Json | Format::Yaml => {
                 let mut error = json!({ "code": self.code.as_str(), "message": self.message });
                 if let Some(remedy) = remedy {
-                    error["remedy"] = remedy.into();
+                    error["remedy"] = remedy.trim().into();
                 }
                 return Some(plain_json(&format!("{}\n", json!({ "error": error }))));
             }
@@ -262,7 +262,7 @@ impl From<RestoreError> for CliError {
         match (error.remedy(), said.code) {
             (Some(remedy), _) => said.with_remedy(remedy),
             (None, Code::NoSpace) => {
-                said.with_remedy("free space at the target, then start the restore again")
+                said.with_remedy("free up space at the target, then run the restore again")
             }
             (None, _) => said,
         }
@@ -326,7 +326,7 @@ mod tests {
         );
         let full = CliError::new(Code::Internal, "cannot write x: full (os error 28)");
         let text = full.render(Format::Table).unwrap();
-        assert!(text.contains("help: mend what") && !text.contains("report"), "{text}");
+        assert!(text.contains("help: check free disk") && !text.contains("report"), "{text}");
         let plain = CliError::new(Code::NotEqual, "one file differs");
         assert_eq!(plain.render(Format::Table).unwrap(), "error[NOT_EQUAL]: one file differs\n");
         assert_eq!(

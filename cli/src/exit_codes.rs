@@ -1,41 +1,41 @@
-//! What the process ends with, in words; the numbers themselves are `proto_types::Code`'s.
+//! Describes the exit codes. `proto_types::Code` assigns them.
 
-/// For `--help`. A test compares it with the codes.
-pub const HELP: &str = "\
-Exit codes:
-  0  done
-  1  a bug, or a file of this machine that cannot be used (INTERNAL, LOCAL_IO)
-  2  usage or config (INVALID_ARGUMENT, INVALID_CONFIG)
-  3  not reachable or busy, try again (UNAVAILABLE, BUSY, DEADLINE_EXCEEDED, ADDRESS_IN_USE)
-  4  refused (PERMISSION_DENIED, STALE_EPOCH, KEY_BUNDLE_INCOMPLETE, ALREADY_EXISTS, ...)
-  5  not found (CLUSTER_NOT_FOUND, POINT_NOT_FOUND, BUNDLE_NOT_FOUND, NOTHING_MATCHES)
-  6  damaged, not proved or not whole (DAMAGED, BAD_SIGNATURE, ROLLBACK, NOT_EQUAL, PARTIAL, ...)
-  7  wrong or missing key (WRONG_KEY, KEY_MISSING, KEY_TOO_SHORT)
-  8  something is in the way at the target (CONFLICT)
-  9  out of resources (NO_SPACE, RESOURCE_EXHAUSTED)
+use std::fmt::Write;
 
-Every error is printed on standard error as `error[CODE]: sentence`, with --output json as
-{\"error\":{\"code\":..,\"message\":..,\"remedy\":..}}. `strongroom explain CODE` says what helps.";
+/// Every exit code with its meaning.
+pub const MEANINGS: [(u8, &str); 10] = [
+    (0, "success"),
+    (1, "internal error, or a local file cannot be read or written"),
+    (2, "invalid command line or configuration"),
+    (3, "unavailable or busy; try again"),
+    (4, "request refused"),
+    (5, "not found"),
+    (6, "damaged, incomplete, unverified or different data"),
+    (7, "wrong or missing key"),
+    (8, "conflict with existing data at the restore target"),
+    (9, "out of resources"),
+];
+
+/// Returns the text for `strongroom explain exit-codes` and the manual page.
+#[must_use]
+pub fn help() -> String {
+    let mut text = String::from("Exit codes:\n");
+    for (exit_code, meaning) in MEANINGS {
+        let _ = writeln!(text, "  {exit_code}  {meaning}");
+    }
+    text + "\nErrors are printed to standard error as `error[CODE]: message`. With `-o json`,\n\
+            the format is {\"error\":{\"code\":...,\"message\":...,\"remedy\":...}}.\n\
+            Run `strongroom explain 6` to list the error codes behind an exit code.\n"
+}
 
 #[cfg(test)]
 mod tests {
     use proto_types::Code;
 
-    use super::HELP;
-
     #[test]
-    fn every_named_code_stands_on_its_line() {
-        let mut named = 0;
-        for line in HELP.lines() {
-            let Some((number, rest)) = line.trim().split_once("  ") else { continue };
-            let Ok(number) = number.parse::<u8>() else { continue };
-            for word in rest.split(|c: char| !(c.is_ascii_uppercase() || c == '_')) {
-                if let Ok(code) = word.parse::<Code>() {
-                    assert_eq!(code.exit_code(), number, "{word}");
-                    named += 1;
-                }
-            }
+    fn every_exit_code_has_a_meaning() {
+        for code in Code::ALL {
+            assert!(super::MEANINGS.iter().any(|(exit, _)| *exit == code.exit_code()), "{code}");
         }
-        assert_eq!(named, 27);
     }
 }

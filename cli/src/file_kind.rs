@@ -44,31 +44,38 @@ impl FileKind {
     /// What people call it, and where they find one.
     pub(crate) const fn words(self) -> (&'static str, &'static str) {
         match self {
-            Self::Kek => ("a KEK", "kek.key from the state_dir of the cluster's agent"),
-            Self::SigningKey => ("a signing key", "what `strongroom agent keys` prints"),
-            Self::RecoveryKey => ("a whole recovery key", "the fleet's recovery.key"),
+            Self::Kek => ("a cluster key", "kek.key from the state_dir of the cluster's agent"),
+            Self::SigningKey => {
+                ("a signing key", "the signing key that `strongroom agent keys` prints")
+            }
+            Self::RecoveryKey => ("a private recovery key", "the fleet's recovery.key"),
             Self::RecoveryPublic => ("a public recovery key", "the fleet's recovery.pub"),
-            Self::Share => {
-                ("a share of a recovery key", "a share as `strongroom key init` made it")
-            }
-            Self::Token => ("a token", "a file with the token that an admin made"),
-            Self::Export => ("an exported point", "what `strongroom backup export` wrote"),
-            Self::Bundle => ("a bundle", "a file of a coordinator's bundles"),
+            Self::Share => ("a recovery key share", "a share created by `strongroom key init`"),
+            Self::Token => ("a token", "a file that contains the token from your admin"),
+            Self::Export => ("an exported backup", "a file written by `strongroom backup export`"),
+            Self::Bundle => ("a bundle", "a bundle file from a coordinator's data directory"),
             Self::Snapshot => {
-                ("a snapshot of the coordinators", "what `strongroom snapshot save` wrote")
+                ("a coordinator snapshot", "a file written by `strongroom snapshot save`")
             }
-            Self::ServerSnapshot => ("a snapshot of Vault or Consul", "what the server saved"),
-            Self::Audit => ("an exported audit log", "what `strongroom audit export` wrote"),
-            Self::AgentConfig => ("an agent's config", "agent.toml"),
-            Self::CoordinatorConfig => ("a coordinator's config", "coordinator.toml"),
-            Self::OperatorConfig => ("an operator's config", "operator.toml"),
-            Self::Policy => ("a policy file", "one like that of `strongroom policy default`"),
-            Self::ClusterList => {
-                ("a list of clusters", "YAML with `clusters:`, each with its `name:`")
+            Self::ServerSnapshot => {
+                ("a Vault or Consul snapshot", "a snapshot file saved by the server")
             }
-            Self::Kubeconfig => ("a kubeconfig", "the file by which kubectl reaches the cluster"),
-            Self::Pem => ("a certificate or key for TLS", "a PEM file"),
-            Self::Text => ("some other text", "a text"),
+            Self::Audit => ("an exported audit log", "a file written by `strongroom audit export`"),
+            Self::AgentConfig => ("an agent config", "agent.toml"),
+            Self::CoordinatorConfig => ("a coordinator config", "coordinator.toml"),
+            Self::OperatorConfig => ("a user config", "operator.toml"),
+            Self::Policy => {
+                ("a policy file", "a policy file; `strongroom policy default` prints an example")
+            }
+            Self::ClusterList => (
+                "a list of clusters",
+                "a YAML file with a `clusters:` list in which each entry has a `name:`",
+            ),
+            Self::Kubeconfig => {
+                ("a kubeconfig", "the kubeconfig that kubectl uses for the cluster")
+            }
+            Self::Pem => ("a TLS certificate or key", "a PEM file"),
+            Self::Text => ("an unrecognized text file", "a text file"),
         }
     }
 

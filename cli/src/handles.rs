@@ -16,7 +16,7 @@ pub fn raise() -> u64 {
     match setrlimit(Resource::Nofile, Rlimit { current: Some(most), maximum }) {
         Ok(()) => most,
         Err(error) => {
-            tracing::warn!(%error, "the limit of open files stays at {now}");
+            tracing::warn!(%error, "cannot raise the open file limit above {now}");
             now
         }
     }

@@ -19,6 +19,7 @@ mod file_kind;
 pub mod finding_kinds;
 pub mod founding;
 pub mod handles;
+mod help;
 pub mod join_token;
 pub mod joining;
 pub mod key_files;

@@ -48,7 +48,7 @@ fn start(cli: Cli) -> Result<()> {
         tokio::runtime::Builder::new_multi_thread()
     };
     let runtime = runtime.enable_all().build().map_err(|error| {
-        CliError::new(Code::Internal, format!("the runtime does not start: {error}"))
+        CliError::new(Code::Internal, format!("cannot start the async runtime: {error}"))
     })?;
     let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
     let home = home.map(std::path::PathBuf::from);
@@ -70,5 +70,5 @@ fn end(result: Result<()>, format: Format) -> ExitCode {
 }
 
 fn bug() -> CliError {
-    CliError::new(Code::Internal, "the program ended by a fault of its own; see the log above")
+    CliError::new(Code::Internal, "strongroom crashed because of a bug; see the log above")
 }

@@ -25,7 +25,7 @@ pub(crate) async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, A
 
 /// The newest points of one, as many as a page has.
 pub(crate) async fn points(client: &FleetClient, of: &str) -> Result<Vec<v1::Point>, ApiError> {
-    let answer = client.call("listing the recovery points", |channel| async move {
+    let answer = client.call("listing the backups", |channel| async move {
         let cluster_name = of.to_owned();
         let request = v1::ListPointsRequest { cluster_name, stale: true, ..Default::default() };
         CatalogClient::new(channel).list_points(request).await

@@ -73,11 +73,11 @@ impl Operator {
         if !path.exists() {
             return Err(CliError::new(
                 Code::InvalidConfig,
-                format!("there is no {}", shown::path(&path)),
+                format!("{} not found", shown::path(&path)),
             )
             .with_remedy(
-                "give the directory that holds operator.toml with --operator-dir DIR or \
-                 STRONGROOM_OPERATOR_DIR; `strongroom operator enroll` makes one",
+                "pass the directory that contains operator.toml with --operator-dir DIR or \
+                 STRONGROOM_OPERATOR_DIR; `strongroom operator enroll` creates one",
             ));
         }
         let file: File = config_file::read(&path)?;
@@ -86,7 +86,7 @@ impl Operator {
                 Code::InvalidConfig,
                 format!("{}: coordinators is empty", shown::path(&path)),
             )
-            .with_remedy("list host:port of every coordinator"));
+            .with_remedy("list the HOST:PORT of every coordinator"));
         }
         if let Some(error) = file.coordinators.iter().find_map(|text| check_address(text).err()) {
             let text = format!("{}: coordinators: {error}", shown::path(&path));
@@ -123,9 +123,9 @@ impl Operator {
         }
         Err(CliError::new(
             Code::WrongFleet,
-            "the fleet's root certificate is not the one this operator trusts",
+            "the fleet's root certificate does not match the CA in your operator.toml",
         )
-        .with_remedy("compare the ca of operator.toml with the coordinators' tls/ca.pem"))
+        .with_remedy("compare the `ca` file in operator.toml with tls/ca.pem on a coordinator"))
     }
 
     /// What stands above the coordinators' certificate in this operator's own chain.

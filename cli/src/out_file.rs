@@ -8,9 +8,9 @@ use clap::Args;
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct OutFile {
-    /// The file to write; it must not exist
+    /// File to write; it must not exist yet
     file: Option<PathBuf>,
-    /// The same as without the option
+    /// File to write, as an alternative to the positional argument
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }

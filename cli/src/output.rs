@@ -1,8 +1,10 @@
 //! Where verbs print: tables or JSON on standard output, progress bars on standard error and only
 //! on a terminal. A reader that goes away ends the verb quietly.
 
+pub(crate) mod color;
 mod fit;
 mod warnings;
+mod wrap;
 mod yaml;
 
 pub use proto_types::count;
@@ -12,7 +14,7 @@ use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use agent::shown::{plain, plain_json, plain_lines};
-use comfy_table::{ColumnConstraint, ContentArrangement, Table, presets};
+use comfy_table::Table;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use zeroize::Zeroizing;
@@ -27,7 +29,7 @@ const SECRET_BYTES_MAX: usize = 32 * 1024;
 const WARNING_PREFIX: &str = "warning: ";
 
 /// Longer lines of prose are hard to read.
-const WIDE: u16 = 100;
+const WIDE: usize = 100;
 
 /// Whether `-o wide` was given. Shared by the whole process, like standard output.
 static WIDE_OUTPUT: AtomicBool = AtomicBool::new(false);
@@ -54,8 +56,18 @@ pub fn final_report(error: Option<&CliError>, format: Format) -> Option<String> 
         Format::Yaml => {
             format!("{}{}", yaml_separator(), yaml::from_json(&report).unwrap_or(report))
         }
-        _ => report,
+        Format::Json => report,
+        Format::Table | Format::Wide => for_terminal(report, &std::io::stderr()),
     })
+}
+
+/// Wraps and colors escaped text if `stream` is a terminal.
+fn for_terminal(text: String, stream: &(impl AsFd + IsTerminal)) -> String {
+    let text = match width_of(stream) {
+        Some(columns) => wrap::prose(&text, columns.into()),
+        None => text,
+    };
+    if color::is_enabled(stream) { color::paint(&text) } else { text }
 }
 
 /// Standard output and error as a verb sees them.
@@ -85,6 +97,14 @@ impl Screen {
     /// # Errors
     /// When standard output cannot be written; quiet when its reader has gone.
     pub fn text(&self, text: &str) -> Result<()> {
+        if self.is_json() {
+            return Self::data(text);
+        }
+        Self::write(for_terminal(plain_lines(text), &std::io::stdout()).as_bytes())
+    }
+
+    /// Prints escaped text without wrapping or coloring it.
+    fn data(text: &str) -> Result<()> {
         Self::write(plain_lines(text).as_bytes())
     }
 
@@ -94,7 +114,9 @@ impl Screen {
     /// As [`Screen::text`].
     pub fn value(&self, bytes: &[u8]) -> Result<()> {
         match std::io::stdout().is_terminal() {
-            true => self.line(String::from_utf8_lossy(bytes).trim_end_matches('\n')),
+            true => {
+                Self::data(&format!("{}\n", String::from_utf8_lossy(bytes).trim_end_matches('\n')))
+            }
             false => Self::write(bytes),
         }
     }
@@ -144,7 +166,7 @@ impl Screen {
         value: &T,
         text: impl FnOnce(&T) -> String,
     ) -> Result<()> {
-        if self.is_json() { self.document(&to_json(value)?) } else { self.text(&text(value)) }
+        if self.is_json() { self.document(&to_json(value)?) } else { Self::data(&text(value)) }
     }
 
     /// Prints `value` for programs, or what `people` writes for people.
@@ -201,7 +223,8 @@ impl Screen {
     pub fn note(&self, line: &str) {
         if !self.is_json() {
             // A note nobody can read is not worth failing for.
-            let _ = writeln!(std::io::stderr().lock(), "{}", plain(line));
+            let stderr = std::io::stderr();
+            let _ = writeln!(stderr.lock(), "{}", for_terminal(plain(line), &stderr));
         } else if let Some(message) = line.strip_prefix(WARNING_PREFIX) {
             warnings::queue(message);
         }
@@ -309,11 +332,15 @@ impl Rows {
 
 /// How wide the terminal is that standard output goes to.
 pub(crate) fn columns() -> Option<u16> {
+    width_of(&std::io::stdout())
+}
+
+fn width_of(stream: &impl AsFd) -> Option<u16> {
     // Tests say the same in whatever terminal they run.
     if cfg!(test) {
         return None;
     }
-    let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok()?;
+    let size = rustix::termios::tcgetwinsize(stream).ok()?;
     Some(size.ws_col).filter(|columns| *columns > 0)
 }
 
@@ -330,21 +357,13 @@ pub fn sheet(rows: &[(&str, &str)]) -> String {
 }
 
 fn wrapped(rows: &[(&str, &str)], columns: Option<u16>) -> String {
-    let mut table = Table::new();
-    table
-        .load_style(presets::NOTHING)
-        .add_rows(rows.iter().map(|(label, sentence)| [label, sentence]));
-    match columns {
-        // A file, or another program.
-        None => table.set_content_arrangement(ContentArrangement::Disabled),
-        Some(columns) => {
-            table.set_content_arrangement(ContentArrangement::Dynamic).set_width(columns.min(WIDE))
-        }
+    let indent = rows.iter().map(|(label, _)| label.chars().count()).max().unwrap_or(0) + 2;
+    let columns = columns.map_or(usize::MAX, |columns| usize::from(columns).min(WIDE));
+    let row = |(label, sentence): &(&str, &str)| {
+        let text = wrap::hanging(&format!("{label:indent$}"), sentence, indent, columns);
+        format!("{}\n", text.trim_end())
     };
-    for column in table.column_iter_mut().take(1) {
-        column.set_constraint(ColumnConstraint::ContentWidth);
-    }
-    lines(&table)
+    rows.iter().map(row).collect()
 }
 
 /// The table's text, each line trimmed, with a newline at its end.
@@ -391,7 +410,7 @@ mod tests {
     fn a_long_sentence_goes_on_below_its_beginning() {
         let wrapped = |columns| wrapped(&[("[1 s]", "one two three four")], columns);
         assert_eq!(wrapped(None), "[1 s]  one two three four\n");
-        assert_eq!(wrapped(Some(20)), "[1 s]  one two\n       three four\n");
+        assert_eq!(wrapped(Some(19)), "[1 s]  one two\n       three four\n");
     }
 
     #[test]

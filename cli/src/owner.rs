@@ -42,11 +42,11 @@ impl Files {
                 files,
                 user = owner.0,
                 directory = %self.directory.display(),
-                "run by root in a directory of another user: its files belong to that user again"
+                "ran as root in another user's directory; restored that user's ownership of the files"
             ),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(%error, "files of root stay where another user runs the service")
+                tracing::warn!(%error, "cannot restore file ownership; root-owned files remain in the directory of the service user")
             }
         }
     }
@@ -62,7 +62,7 @@ impl Files {
         let foreign = entries.filter_map(|entry| Some((entry.metadata().ok()?.uid(), entry)));
         match foreign.into_iter().find(|(uid, _)| *uid != user) {
             Some((uid, entry)) => error.with_remedy(format!(
-                "{} belongs to user {uid}, and this is user {user}: `chown -R {user} {}`, as root",
+                "{} belongs to user {uid}, but this process runs as user {user}; run `chown -R {user} {}` as root",
                 shown::path(entry.path()),
                 shown::path(&self.directory)
             )),

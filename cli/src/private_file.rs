@@ -20,7 +20,7 @@ pub fn make_directory(path: &Path) -> Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(|error| CliError::io("make the directory", path, &error))
+        .map_err(|error| CliError::io("create the directory", path, &error))
 }
 
 /// Refuses a path where something stands already.
@@ -39,7 +39,7 @@ pub fn create(path: &Path, content: &[u8]) -> Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(
         |error| match error.kind() {
             ErrorKind::AlreadyExists => exists(path),
-            _ => CliError::io("make", path, &error),
+            _ => CliError::io("create", path, &error),
         },
     )?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
@@ -96,8 +96,11 @@ impl Drop for Made<'_> {
 }
 
 fn exists(path: &Path) -> CliError {
-    CliError::new(Code::AlreadyExists, format!("{} exists and is not replaced", shown::path(path)))
-        .with_remedy("choose another directory, or move the old file away if you are sure")
+    CliError::new(
+        Code::AlreadyExists,
+        format!("{} already exists and was not overwritten", shown::path(path)),
+    )
+    .with_remedy("choose another directory, or move the existing file if you no longer need it")
 }
 
 #[cfg(test)]

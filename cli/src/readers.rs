@@ -71,6 +71,8 @@ async fn give_back(reading: &Reading) {
     };
     let ended = join_all(stores.iter().map(|store| store.end()));
     if tokio::time::timeout(GIVING_BACK, ended).await.is_err() {
-        tracing::warn!("the fleet does not answer: it lets go of what was read within minutes");
+        tracing::warn!(
+            "cannot release the read leases: the coordinators did not respond; the leases expire within minutes"
+        );
     }
 }

@@ -21,25 +21,25 @@ pub fn of(
     move || {
         match log_file::reopen() {
             Ok(Reopened::Anew) => {
-                tracing::info!(event = "log_reopened", "the log goes on in a new file")
+                tracing::info!(event = "log_reopened", "reopened the log file")
             }
             Ok(Reopened::Same | Reopened::NoFile) => {}
             Err(error) => {
-                tracing::warn!(%error, "no new log file can be made: the one of before is used")
+                tracing::warn!(%error, "cannot reopen the log file; still writing to the previous one")
             }
         }
         match check() {
             Err(error) => tracing::warn!(
                 event = "config_refused",
                 error = error.message(),
-                "the config has a fault now: this server goes on as it was started, and would not start again"
+                "configuration is invalid; the server keeps running with its current settings, but would fail to restart"
             ),
             Ok(()) if read() == begun_with => {
-                tracing::info!(event = "config_unchanged", "the config is as it was at the start");
+                tracing::info!(event = "config_unchanged", "configuration is unchanged");
             }
             Ok(()) => tracing::warn!(
                 event = "config_changed",
-                "the config is another one, and good: it counts from the next start on (`systemctl restart`)"
+                "configuration changed and is valid; restart the service to apply it (`systemctl restart`)"
             ),
         }
         proto::reload::ask();

@@ -107,7 +107,7 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<En
                 (Meaning::End, Some(_)) => {
                     tracing::warn!(
                         reason = signal,
-                        "asked again: it ends at once; what was acknowledged stays"
+                        "received a second shutdown signal; exiting immediately, acknowledged data is safe"
                     );
                     return told.at_once.cancel();
                 }
@@ -115,16 +115,12 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<En
                     tracing::info!(
                         event = "reload",
                         signal,
-                        "looking at log, config and certificate anew"
+                        "reopening the log, checking the configuration and reloading the certificate"
                     );
                     reread();
                 }
                 (Meaning::Nothing, _) => {
-                    tracing::info!(
-                        event = "signal_ignored",
-                        signal,
-                        "nothing is to be done at this signal"
-                    );
+                    tracing::info!(event = "signal_ignored", signal, "ignoring signal");
                 }
             }
         }

@@ -7,7 +7,9 @@
 /// A sentence that says what is expected.
 pub fn parse(text: &str) -> Result<u64, String> {
     let wrong = || {
-        format!("{text:?} is not a size: expected a whole number with an optional unit, as 16MiB")
+        format!(
+            "{text:?} is not a size: expected a whole number with an optional unit, such as 16MiB"
+        )
     };
     let trimmed = text.trim();
     let digits = trimmed.find(|c: char| !c.is_ascii_digit()).unwrap_or(trimmed.len());
@@ -26,7 +28,7 @@ pub fn parse(text: &str) -> Result<u64, String> {
         "tb" => 1_000_000_000_000,
         _ => return Err(wrong()),
     };
-    number.checked_mul(factor).ok_or_else(|| format!("{text:?} is more than a number can hold"))
+    number.checked_mul(factor).ok_or_else(|| format!("{text:?} is too large"))
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! The log: text for people or JSON for programs, on standard error. Metrics belong to the
 //! servers themselves.
 
-use std::io::IsTerminal;
-
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{LevelFilter, ParseError};
 
@@ -42,14 +40,16 @@ const SOURCES: [&str; 18] = [
 /// When the filter makes no sense.
 pub fn start(format: LogFormat, filter: Option<&str>, usual: &str) -> Result<()> {
     let filter = read(filter.unwrap_or(usual)).map_err(|error| {
-        CliError::usage(format!("--log-level {:?} is no filter: {error}", filter.unwrap_or(usual)))
-            .with_remedy("use error, warn, info, debug or trace, or pairs as `info,openraft=warn`")
+        CliError::usage(format!("invalid --log-level {:?}: {error}", filter.unwrap_or(usual)))
+            .with_remedy(
+                "use error, warn, info, debug or trace, or a filter such as `info,openraft=warn`",
+            )
     })?;
     log_file::begin();
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(|| Log)
-        .with_ansi(has_colours())
+        .with_ansi(crate::output::color::is_enabled(&std::io::stderr()))
         // It would be told on standard error, which is what failed; and that ends the program.
         .log_internal_errors(false);
     match format {
@@ -60,7 +60,7 @@ pub fn start(format: LogFormat, filter: Option<&str>, usual: &str) -> Result<()>
     Ok(())
 }
 
-/// The filter that a person wrote. A single word that is no level is the name of a source, of which all is
+/// The filter that a person wrote. A single word that is not a log level is the name of a source, of which all is
 /// told, and nothing of the others: one that no source has would end the log.
 fn read(text: &str) -> std::result::Result<EnvFilter, String> {
     let parts = text.split(',').map(str::trim).map(|part| {
@@ -69,7 +69,7 @@ fn read(text: &str) -> std::result::Result<EnvFilter, String> {
         if part.eq_ignore_ascii_case("warning") {
             Ok("warn")
         } else if is_word && part.parse::<LevelFilter>().is_err() && !SOURCES.contains(&part) {
-            Err(format!("{part:?} is no level"))
+            Err(format!("{part:?} is not a log level"))
         } else {
             Ok(part)
         }
@@ -87,19 +87,11 @@ fn wanted(text: &str) -> std::result::Result<EnvFilter, ParseError> {
     EnvFilter::try_new(format!("{QUIET},{text}"))
 }
 
-/// Colours are for people who look at a terminal and did not say no (no-color.org).
-fn has_colours() -> bool {
-    let says_no = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    std::io::stderr().is_terminal()
-        && !says_no
-        && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
-}
-
 /// A panic is a bug of ours: it becomes one line of the log, not a dump on somebody's terminal.
 fn report_panics() {
     std::panic::set_hook(Box::new(|info| {
         let place = info.location().map(ToString::to_string).unwrap_or_default();
-        let message = info.payload_as_str().unwrap_or("a panic without a message");
+        let message = info.payload_as_str().unwrap_or("panic without a message");
         tracing::error!(place, "{message}");
     }));
 }
@@ -119,8 +111,8 @@ mod tests {
             ("agent", Ok("agent")),
             ("warning,agent=debug", Ok("warn,agent=debug")),
             ("kube=trace", Ok("kube=trace")),
-            ("wran", Err("\"wran\" is no level")),
-            ("info,inf", Err("\"inf\" is no level")),
+            ("wran", Err("\"wran\" is not a log level")),
+            ("info,inf", Err("\"inf\" is not a log level")),
             ("error,agent=lots", Err("")),
         ] {
             let same = |expected: &str| wanted(expected).unwrap().to_string();

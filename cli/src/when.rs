@@ -30,7 +30,8 @@ fn without_rules(tz: &str) -> Option<TimeZone> {
 /// # Errors
 /// A sentence that says what is expected.
 pub fn length_ms(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is no length of time: expected one as in 90s, 2h or 7d");
+    let wrong =
+        || format!("invalid duration {text:?}: expected at least 1s, such as 90m, 1h30m or 7d");
     let span: Span = text.trim().parse().map_err(|_| wrong())?;
     let total = span.total((jiff::Unit::Millisecond, jiff::SpanRelativeTo::days_are_24_hours()));
     // Whole seconds at least, and far from where a float is not exact.
@@ -42,6 +43,16 @@ pub fn length_ms(text: &str) -> Result<u64, String> {
         }
         Ok(_) | Err(_) => Err(wrong()),
     }
+}
+
+/// Parses a duration (`90s`, `1h30m`) or a plain number of seconds, and returns seconds. Zero is allowed.
+///
+/// # Errors
+/// A message that names the expected format.
+pub fn seconds(text: &str) -> Result<u64, String> {
+    let is_zero = text.parse::<Span>().is_ok_and(|span| span.is_zero());
+    let plain = text.parse().ok().or(is_zero.then_some(0));
+    plain.map_or_else(|| length_ms(text).map(|millis| millis.div_ceil(1000)), Ok)
 }
 
 /// A moment for tables, in local time.
@@ -92,6 +103,8 @@ mod tests {
             ("7d", Some(604_800_000)),
             (" 1w ", Some(604_800_000)),
             ("2h30m", Some(9_000_000)),
+            ("90m", Some(5_400_000)),
+            ("720h0m0s", Some(2_592_000_000)),
             ("0s", None),
             ("-1h", None),
             ("1 month", None),
@@ -100,6 +113,14 @@ mod tests {
         ] {
             assert_eq!(length_ms(text).ok(), expected, "{text:?}");
         }
+    }
+
+    #[test]
+    fn seconds_accept_numbers_and_durations() {
+        for (text, expected) in [("300", 300), ("0", 0), ("0s", 0), ("1h30m", 5400)] {
+            assert_eq!(seconds(text), Ok(expected), "{text}");
+        }
+        assert!(seconds("-1").is_err() && seconds("soon").is_err());
     }
 
     #[test]

@@ -40,8 +40,12 @@ async fn dev_prints_commands_that_work_as_they_are_typed() {
     let mut lines = BufReader::new(dev.stdout.take().expect("a pipe")).lines();
 
     let printed = read_until(&mut lines, "Ctrl-C ").await;
-    assert!(printed[0].starts_with("strongroom keeps "), "it says what it is: {}", printed[0]);
-    let begin = printed.iter().position(|line| line.starts_with("try it")).expect("things to try");
+    assert!(
+        printed[0].starts_with("strongroom makes encrypted backups "),
+        "it says what it is: {}",
+        printed[0]
+    );
+    let begin = printed.iter().position(|line| line.starts_with("Try it")).expect("things to try");
     let typed: Vec<&str> =
         printed[begin + 1..].iter().filter_map(|line| line.strip_prefix("  ")).collect();
     // A directory of tests may have any length.
@@ -59,6 +63,6 @@ async fn dev_prints_commands_that_work_as_they_are_typed() {
 
     let process = i32::try_from(dev.id().expect("it runs")).expect("an id");
     kill_process(Pid::from_raw(process).expect("not 0"), Signal::INT).expect("an own process");
-    read_until(&mut lines, "stopped").await;
+    read_until(&mut lines, "Stopped").await;
     assert!(dev.wait().await.expect("it ends").success());
 }

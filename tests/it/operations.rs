@@ -683,26 +683,16 @@ fn operations_pages_name_findings_and_metrics_that_exist() {
 }
 
 #[test]
-fn operations_every_code_has_its_exit_in_the_table() {
-    let root = tests::binary::workspace();
-    let page = std::fs::read_to_string(root.join("docs/commands.md")).expect("a page can be read");
-    for code in Code::ALL {
-        let row = format!("| {} | ", code.exit_code());
-        let mut rows = page.lines().filter(|line| line.starts_with(&row));
-        assert!(rows.any(|line| line.contains(&format!("`{code}`"))), "{code}: {row}");
-    }
-}
-
-#[test]
 fn operations_units_run_what_the_documented_commands_make() {
     let root = tests::binary::workspace();
-    let page = std::fs::read_to_string(root.join("docs/commands.md")).expect("a page can be read");
+    let page = std::fs::read_to_string(root.join("docs/start.md")).expect("a page can be read");
+    let page = page.replace("\\\n", " ");
     for (unit, command, file) in [
         ("strongroom-coordinator", "strongroom fleet init ", "coordinator.toml"),
         ("strongroom-coordinator", "strongroom coordinator join ", "coordinator.toml"),
         ("strongroom-agent", "strongroom agent enroll ", "agent.toml"),
     ] {
-        let line = page.lines().find(|line| line.starts_with(command)).expect("an example");
+        let line = page.lines().find(|line| line.contains(command)).expect("an example");
         let directory = line.split("--dir ").nth(1).and_then(|rest| rest.split(' ').next());
         let config = format!("{}/{file}", directory.expect("it says where"));
         let unit = root.join(format!("deploy/systemd/{unit}.service"));

@@ -8,8 +8,6 @@ use crate::cli::{Cli, forget_settings};
 pub const WIDTHS: [u16; 4] = [60, 80, 120, 200];
 /// A live fleet changes between two runs, so a difference must persist to count.
 const ATTEMPTS: usize = 5;
-/// Shorter words are never wrapped.
-const WRAPPED_WORD_MIN: usize = 16;
 
 /// Runs a command and returns its standard output: from a pseudo-terminal of this width, or from a pipe.
 ///
@@ -22,7 +20,7 @@ pub async fn output(cli: &Cli, arguments: &[&str], width: Option<u16>) -> String
         let words: Vec<String> = words.map(|word| format!("'{}'", word.display())).collect();
         let line = format!("stty cols {width} rows 24; exec {} 2>/dev/null", words.join(" "));
         command = Command::new("script");
-        command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh");
+        command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh").env("NO_COLOR", "1");
         forget_settings(&mut command);
     }
     let done = Cli::finish(command).await;
@@ -65,18 +63,9 @@ fn words(text: &str) -> Vec<&str> {
     text.split_whitespace().map(|word| if is_number(word) { "#" } else { word }).collect()
 }
 
-/// Removes a word from a list, or else the pieces into which a narrow column wrapped it.
+/// Removes a word from a list, and returns whether it was there.
 fn remove_word(word: &str, list: &mut Vec<&str>) -> bool {
-    if let Some(at) = list.iter().position(|found| *found == word) {
-        list.remove(at);
-        return true;
-    }
-    let pieces = list.iter().enumerate();
-    let pieces =
-        pieces.filter(|(_, piece)| piece.len() >= WRAPPED_WORD_MIN && word.starts_with(**piece));
-    let Some((at, _)) = pieces.max_by_key(|(_, piece)| piece.len()) else { return false };
-    let rest = &word[list.remove(at).len()..];
-    remove_word(words(rest)[0], list)
+    list.iter().position(|found| *found == word).map(|at| list.remove(at)).is_some()
 }
 
 /// A terminal may wrap cells and repeat headers and first columns, but must not lose or repeat anything else.

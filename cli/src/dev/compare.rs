@@ -117,7 +117,7 @@ impl Tree {
             }
         }
         for path in other.entries.keys().filter(|path| !self.entries.contains_key(*path)) {
-            found.push(difference(path, "should not be there".to_owned()));
+            found.push(difference(path, "is unexpected".to_owned()));
         }
         found
     }
@@ -151,10 +151,10 @@ impl Entry {
                 if size != other_size {
                     found.push(format!("has {other_size} bytes, not {size}"));
                 } else if digest != other_digest {
-                    found.push("has other bytes".to_owned());
+                    found.push("has different content".to_owned());
                 }
                 if link_of != other_link {
-                    found.push("is hard-linked otherwise".to_owned());
+                    found.push("has different hard links".to_owned());
                 }
             }
             (Kind::Symlink { target }, Kind::Symlink { target: other_target }) => {
@@ -188,7 +188,7 @@ impl Entry {
             ));
         }
         if self.attributes != other.attributes {
-            found.push("has other extended attributes".to_owned());
+            found.push("has different extended attributes".to_owned());
         }
         found
     }
@@ -223,7 +223,7 @@ impl Reader<'_> {
                 let entry = entry.map_err(|error| CliError::io("list", &path, &error))?;
                 let relative = directory.join(entry.file_name());
                 let kind =
-                    entry.file_type().map_err(|error| CliError::io("look at", &path, &error))?;
+                    entry.file_type().map_err(|error| CliError::io("stat", &path, &error))?;
                 if kind.is_dir() {
                     directories.push(relative.clone());
                 }
@@ -259,7 +259,7 @@ impl Reader<'_> {
         } else {
             self.root.join(std::ffi::OsStr::from_bytes(&relative))
         };
-        let look = |error| CliError::io("look at", &path, &error);
+        let look = |error| CliError::io("stat", &path, &error);
         let metadata = if relative.is_empty() {
             // The root may be reached through a link; what is in it counts.
             std::fs::metadata(&path).map_err(look)?

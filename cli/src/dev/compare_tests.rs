@@ -54,10 +54,10 @@ fn every_kind_of_difference_is_noticed() {
         fs::write(root.join(name), text).unwrap();
         set_time(&root.join(name), 1_000);
     };
-    assert_eq!(after(|root| rewrite(root, "a", "alphA")), ["a has other bytes"]);
+    assert_eq!(after(|root| rewrite(root, "a", "alphA")), ["a has different content"]);
     assert_eq!(after(|root| rewrite(root, "a", "alph")), ["a has 4 bytes, not 5"]);
     assert_eq!(after(|root| fs::remove_file(root.join("a")).unwrap()), ["a is missing"]);
-    assert_eq!(after(|root| rewrite(root, "new", "")), ["new should not be there"]);
+    assert_eq!(after(|root| rewrite(root, "new", "")), ["new is unexpected"]);
     assert_eq!(
         after(|root| {
             fs::set_permissions(root.join("a"), fs::Permissions::from_mode(0o4711)).unwrap();
@@ -92,7 +92,7 @@ fn every_kind_of_difference_is_noticed() {
             fs::remove_file(root.join("sub/c")).unwrap();
             rewrite(root, "sub/c", "beta");
         }),
-        ["sub/b is hard-linked otherwise", "sub/c is hard-linked otherwise"]
+        ["sub/b has different hard links", "sub/c has different hard links"]
     );
     assert_eq!(
         after(|root| {
@@ -130,7 +130,7 @@ fn extended_attributes_are_compared_where_the_file_system_has_them() {
         return;
     }
     let found = after(|root| xattr::set(root.join("a"), "user.note", b"kept").unwrap());
-    assert_eq!(found, ["a has other extended attributes"]);
+    assert_eq!(found, ["a has different extended attributes"]);
 }
 
 #[test]

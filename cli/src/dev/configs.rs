@@ -170,7 +170,7 @@ fn write(path: &Path, config: &impl Serialize) -> Result<PathBuf> {
     let text = toml::to_string(config).map_err(|error| {
         CliError::new(
             Code::Internal,
-            format!("{} cannot be put as TOML: {error}", agent::shown::path(path)),
+            format!("cannot encode {} as TOML: {error}", agent::shown::path(path)),
         )
     })?;
     if let Some(parent) = path.parent() {

@@ -26,21 +26,20 @@ pub(super) fn tree(from: &Path, to: &Path) -> Result<()> {
         DirBuilder::new()
             .mode(0o700)
             .create(&target)
-            .map_err(|error| CliError::io("make", &target, &error))?;
+            .map_err(|error| CliError::io("create", &target, &error))?;
         let list = |error| CliError::io("list", &source, &error);
         for entry in std::fs::read_dir(&source).map_err(list)? {
             let name = entry.map_err(list)?.file_name();
             let (source, target) = (source.join(&name), target.join(&name));
-            let metadata = source
-                .symlink_metadata()
-                .map_err(|error| CliError::io("look at", &source, &error))?;
+            let metadata =
+                source.symlink_metadata().map_err(|error| CliError::io("stat", &source, &error))?;
             if metadata.is_dir() {
                 waiting.push((source, target));
             } else if metadata.is_symlink() {
                 let points_to = std::fs::read_link(&source)
                     .map_err(|error| CliError::io("read the link", &source, &error))?;
                 std::os::unix::fs::symlink(points_to, &target)
-                    .map_err(|error| CliError::io("make", &target, &error))?;
+                    .map_err(|error| CliError::io("create", &target, &error))?;
                 attributes(&source, &target, &metadata)?;
             } else if metadata.is_file() {
                 file(&source, &target, &metadata, &mut links)?;
@@ -50,7 +49,7 @@ pub(super) fn tree(from: &Path, to: &Path) -> Result<()> {
     }
     for (source, target) in made.iter().rev() {
         let metadata =
-            std::fs::metadata(source).map_err(|error| CliError::io("look at", source, &error))?;
+            std::fs::metadata(source).map_err(|error| CliError::io("stat", source, &error))?;
         attributes(source, target, &metadata)?;
     }
     Ok(())
@@ -66,7 +65,7 @@ fn file(
         let key = (metadata.dev(), metadata.ino());
         if let Some(first) = links.get(&key) {
             return std::fs::hard_link(first, target)
-                .map_err(|error| CliError::io("make", target, &error));
+                .map_err(|error| CliError::io("create", target, &error));
         }
         links.insert(key, target.to_owned());
     }
@@ -76,7 +75,7 @@ fn file(
         .create_new(true)
         .mode(0o600)
         .open(target)
-        .map_err(|error| CliError::io("make", target, &error))?;
+        .map_err(|error| CliError::io("create", target, &error))?;
     content(&mut input, &mut output, metadata.len())
         .map_err(|error| CliError::io("copy to", target, &error))?;
     drop(output);

@@ -52,7 +52,7 @@ pub(super) fn write(directory: &Path) -> Result<()> {
     for (name, content) in FILES {
         let path = directory.join(name);
         let parent = path.parent().unwrap_or(directory);
-        std::fs::create_dir_all(parent).map_err(|error| CliError::io("make", parent, &error))?;
+        std::fs::create_dir_all(parent).map_err(|error| CliError::io("create", parent, &error))?;
         std::fs::write(&path, content).map_err(|error| CliError::io("write", &path, &error))?;
     }
     Ok(())

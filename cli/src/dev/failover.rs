@@ -56,30 +56,20 @@ impl Story<'_> {
         let killed = now();
         let leader_name = COORDINATORS[leader];
         let bytes = ByteCount::new(upload.number("bytes").unwrap_or(0));
-        let who = match upload.server.as_str() {
-            taker if taker == leader_name => format!("while it took an upload of {bytes} itself"),
-            taker => format!("while {taker} took an upload of {bytes}"),
-        };
-        self.narrator.say(&format!(
-            "{who}, the leader {leader_name} (process {pid}, term {term}) was killed by SIGKILL"
-        ))?;
+        self.narrator.detail(&format!("Killed the leader {leader_name} (PID {pid}, term {term}) with SIGKILL while {} was receiving {bytes}.", upload.server))?;
         let (point, tries) = self.acknowledged(running, &arguments).await?;
         let committed = self.wait_for_commit(&logs, begun, &point).await?;
         require_order(&upload, killed, &committed)?;
-        let (successor, new_term) = self.fleet()?.leader().await?;
+        let (successor, _) = self.fleet()?.leader().await?;
         let how = match tries {
-            1 => "the upload went on and was acknowledged".to_owned(),
-            _ => format!("the backup failed clearly and was acknowledged at try {tries}"),
+            1 => "still completed".to_owned(),
+            _ => format!("completed on attempt {tries}"),
         };
         self.narrator.say(&format!(
-            "{how}: {} ({}, {} added), under {} in term {new_term}; first byte {:.1} s before the \
-             kill, commit {:.1} s after it, by the coordinators' own logs",
-            point.name,
-            point.form,
+            "Killed the leader in the middle of a {} upload. {} took over, and backup {} {how}.",
             ByteCount::new(point.added_bytes),
             COORDINATORS[successor],
-            seconds(upload.at, killed),
-            seconds(killed, committed.at),
+            point.name
         ))?;
         Ok((point, leader))
     }
@@ -89,8 +79,8 @@ impl Story<'_> {
         self.narrator.begin("bringing the killed coordinator back");
         self.fleet()?.start(killed)?;
         let applied = self.fleet()?.wait_caught_up(killed).await?;
-        self.narrator.say(&format!(
-            "{} runs again and has caught up: log index {applied}, no bundle missing",
+        self.narrator.detail(&format!(
+            "Restarted {}. It caught up to log index {applied} and has every bundle.",
             COORDINATORS[killed]
         ))
     }
@@ -102,7 +92,7 @@ impl Story<'_> {
             .write(true)
             .create_new(true)
             .open(&path)
-            .map_err(|error| CliError::io("make", &path, &error))?;
+            .map_err(|error| CliError::io("create", &path, &error))?;
         let mut piece = vec![0; 1 << 20];
         for _ in 0..BYTES / (1 << 20) {
             self.context.env.random.fill(&mut piece);
@@ -129,7 +119,7 @@ impl Story<'_> {
             if found.is_none() && running.has_ended()? {
                 return Err(CliError::new(
                     Code::Internal,
-                    "the backup ended before an upload of the large file was seen in the logs",
+                    "the backup finished before the logs showed the upload of the large file",
                 ));
             }
             Ok(found)
@@ -197,11 +187,11 @@ fn require_order(upload: &Event, killed: Timestamp, committed: &Event) -> Result
     Err(CliError::new(
         Code::Internal,
         format!(
-            "the kill at {killed} did not fall between the first byte at {} and the commit at {}",
+            "the leader was killed at {killed}, which is not between the first byte at {} and the commit at {}",
             upload.at, committed.at
         ),
     )
-    .with_remedy("start it again: the machine was too fast or too slow for the kill"))
+    .with_remedy("run the demo again; this step depends on timing"))
 }
 
 /// A name in the directory that nothing has yet.
@@ -218,10 +208,6 @@ fn free_name(directory: &std::path::Path, base: &str) -> PathBuf {
 // The logs carry the machine's clock, so the driver must too.
 fn now() -> Timestamp {
     Timestamp::now()
-}
-
-fn seconds(from: Timestamp, to: Timestamp) -> f64 {
-    to.duration_since(from).as_secs_f64()
 }
 
 #[cfg(test)]

@@ -93,7 +93,7 @@ impl Fleet {
         for at in 0..COORDINATORS.len() {
             self.start(at)?;
         }
-        let fact = "a leader, with all coordinators reachable,";
+        let fact = "a leader and all coordinators to be reachable";
         self.wait_for(fact, READY_DEADLINE, |status| {
             status.leader_id != 0 && status.nodes.iter().all(|node| node.reachable)
         })
@@ -136,7 +136,7 @@ impl Fleet {
         if at >= COORDINATORS.len() {
             return Err(CliError::new(
                 Code::Internal,
-                format!("node {} leads, which is not of this fleet", status.leader_id),
+                format!("the leader, node {}, is not part of the demo fleet", status.leader_id),
             ));
         }
         Ok((at, status.term))
@@ -148,7 +148,7 @@ impl Fleet {
     /// When it was not running.
     pub(super) async fn kill(&mut self, at: usize) -> Result<()> {
         let server = self.servers[at].take().ok_or_else(|| {
-            CliError::new(Code::Internal, format!("{} does not run", COORDINATORS[at]))
+            CliError::new(Code::Internal, format!("{} is not running", COORDINATORS[at]))
         })?;
         server.kill().await
     }
@@ -174,7 +174,7 @@ impl Fleet {
     pub(super) async fn wait_caught_up(&mut self, at: usize) -> Result<u64> {
         let node_id = at as u64 + 1;
         let mut goal = None;
-        let fact = format!("{} catching up with the leader", COORDINATORS[at]);
+        let fact = format!("{} to catch up with the leader", COORDINATORS[at]);
         let status = self
             .wait_for(&fact, CATCH_UP_DEADLINE, |status| {
                 let leader = status.nodes.iter().find(|node| node.leader && node.reachable);

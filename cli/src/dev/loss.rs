@@ -18,7 +18,7 @@ impl Story<'_> {
         self.state.destroy("agent")?;
         self.state.destroy("source")?;
         self.narrator.say(&format!(
-            "cluster {} is destroyed: its files, its agent, its KEK and its signing key are gone",
+            "Destroyed cluster {}, including its files, agent and keys.",
             self.cluster.name
         ))
     }
@@ -34,8 +34,7 @@ impl Story<'_> {
         let selection = [OsStr::new("--point"), OsStr::new(&point.name)];
         self.restore(&selection, &to, OpenWith::RecoveryKey, expected).await?;
         self.narrator.say(&format!(
-            "{} came back from the recovery key alone, through the coordinators: {}, equal \
-             byte for byte",
+            "Restored {} with only the recovery key. Compared {}: no differences.",
             point.name,
             count(expected.len(), "item")
         ))
@@ -49,8 +48,7 @@ impl Story<'_> {
         let selection = [OsStr::new("--from"), file.as_os_str()];
         self.restore(&selection, &to, OpenWith::RecoveryKey, expected).await?;
         self.narrator.say(
-            "all coordinators are stopped, and the exported file and the recovery key gave \
-             everything back once more, equal",
+            "Stopped all coordinators, and restored everything again from an exported backup file.",
         )
     }
 

@@ -35,28 +35,32 @@ impl Once {
     /// When one is in the way of another, or OUT is not empty.
     pub(super) fn check(source: &Path, out: &Path, data: &Path) -> Result<Self> {
         if !source.is_dir() {
-            return Err(CliError::usage(format!("{} is no directory", agent::shown::path(source)))
-                .with_remedy("give --source a directory to back up"));
+            return Err(CliError::usage(format!(
+                "{} is not a directory",
+                agent::shown::path(source)
+            ))
+            .with_remedy("pass the directory to back up to --source"));
         }
-        let source = source.canonicalize().map_err(|error| CliError::io("find", source, &error))?;
+        let source =
+            source.canonicalize().map_err(|error| CliError::io("resolve", source, &error))?;
         let out = resolve(out)?;
         let data = resolve(data)?;
         for (name, path) in [("--restore-to", &out), ("--data", &data)] {
             if path.starts_with(&source) {
                 return Err(CliError::usage(format!(
-                    "{name} {} lies inside the source, which is never changed",
+                    "{name} {} is inside --source, which must stay unchanged",
                     agent::shown::path(path)
                 ))
-                .with_remedy("give a directory elsewhere"));
+                .with_remedy("choose a different directory"));
             }
         }
         for (name, path) in [("--source", &source), ("--restore-to", &out)] {
             if *path == data || (name == "--source" && path.starts_with(&data)) {
                 return Err(CliError::usage(format!(
-                    "{name} {} lies inside --data, which this fleet owns",
+                    "{name} {} is inside --data, which the demo manages",
                     agent::shown::path(path)
                 ))
-                .with_remedy("give a directory elsewhere"));
+                .with_remedy("choose a different directory"));
             }
         }
         if std::fs::read_dir(&source).is_ok_and(|mut entries| entries.next().is_none()) {
@@ -73,7 +77,7 @@ impl Once {
                 Code::Conflict,
                 format!("{} is not an empty directory", agent::shown::path(&out)),
             )
-            .with_remedy("give --restore-to a directory that is empty or absent"));
+            .with_remedy("pass an empty or new directory to --restore-to"));
         }
         Ok(Self { source, out })
     }
@@ -81,7 +85,8 @@ impl Once {
 
 /// The absolute path of something that may not exist yet.
 fn resolve(path: &Path) -> Result<PathBuf> {
-    let absolute = std::path::absolute(path).map_err(|error| CliError::io("find", path, &error))?;
+    let absolute =
+        std::path::absolute(path).map_err(|error| CliError::io("resolve", path, &error))?;
     let mut existing = absolute.as_path();
     let mut rest = Vec::new();
     loop {
@@ -131,11 +136,10 @@ impl Story<'_> {
         require_equal(&original, &self.state.path("source"))?;
         let skipped = match original.skipped() {
             0 => String::new(),
-            skipped => format!("; {skipped} of sockets, pipes or devices are no part of a backup"),
+            skipped => format!(" Skipped sockets, pipes and devices: {skipped}."),
         };
         self.narrator.say(&format!(
-            "the source, {} of {}, is copied for the story; the original is only \
-             read{skipped}",
+            "Copied the source ({}, {}). The original is only read.{skipped}",
             count(original.len(), "item"),
             ByteCount::new(original.bytes())
         ))?;
@@ -146,14 +150,7 @@ impl Story<'_> {
     pub(super) async fn first_backup(&mut self, source: &Tree) -> Result<Point> {
         self.narrator.begin("the first backup");
         let point = self.backup().await?;
-        self.narrator.say(&format!(
-            "configuration and keys of {} are backed up together as {} ({}, {} sealed), on \
-             the disks of a majority",
-            count(source.len(), "item"),
-            point.name,
-            point.form,
-            ByteCount::new(point.added_bytes)
-        ))?;
+        self.narrator.say(&format!("Backed up {} as {} ({}). The agent encrypts each backup, so the coordinators cannot read it.", count(source.len(), "item"), point.name, ByteCount::new(point.added_bytes)))?;
         Ok(point)
     }
 
@@ -172,21 +169,21 @@ impl Story<'_> {
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path).map_err(change)?;
         file.write_all(b"\nchanged by the story\n").map_err(change)?;
-        self.narrator.say(&format!("one file is changed: {}", agent::shown::path(&name)))
+        self.narrator.say(&format!("Changed one file: {}", agent::shown::path(&name)))
     }
 
     /// The second backup.
     async fn delta_backup(&mut self, original: &Tree) -> Result<()> {
         self.narrator.begin("the second backup");
         let point = self.backup().await?;
-        if original.len() >= DELTA_ITEMS && point.form != "delta" {
+        if original.len() >= DELTA_ITEMS && point.form != "incremental" {
             return Err(CliError::new(
                 Code::Internal,
-                format!("{} should be a delta but is {}", point.name, point.form),
+                format!("expected {} to be incremental, but it is {}", point.name, point.form),
             ));
         }
         self.narrator.say(&format!(
-            "only what changed is sent: {} is a {} point and added {} sealed",
+            "Backup {} ({}) uploaded only the change: {}.",
             point.name,
             point.form,
             ByteCount::new(point.added_bytes)
@@ -200,7 +197,7 @@ impl Story<'_> {
         let selection = ["--cluster", &cluster, "--at", &first.committed].map(OsStr::new);
         self.restore(&selection, out, OpenWith::Kek, original).await?;
         self.narrator.say(&format!(
-            "the cluster as it was at {} is restored to {} and equals the original byte for byte",
+            "Restored the state at {} to {}. It matches the original byte for byte.",
             first.committed,
             agent::shown::path(out)
         ))
@@ -213,10 +210,9 @@ impl Story<'_> {
         let selection = [OsStr::new("--point"), OsStr::new(&newest.name)];
         self.restore(&selection, &to, OpenWith::Kek, latest).await?;
         self.narrator.say(&format!(
-            "{} is restored and equals what was last backed up, {} of {}",
-            newest.name,
-            count(latest.len(), "item"),
-            ByteCount::new(latest.bytes())
+            "{} is unchanged, and {} matches it.",
+            agent::shown::path(&job.source),
+            agent::shown::path(&job.out)
         ))
     }
 

@@ -129,7 +129,7 @@ impl Pki {
 }
 
 fn failed(error: &rcgen::Error) -> CliError {
-    CliError::new(Code::Internal, format!("a certificate could not be made: {error}"))
+    CliError::new(Code::Internal, format!("cannot create a certificate: {error}"))
 }
 
 #[cfg(test)]

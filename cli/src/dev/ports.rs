@@ -39,8 +39,8 @@ pub(super) fn choose(random: &dyn Random, usual: bool) -> Result<[u16; 6]> {
             return Ok(ports);
         }
     }
-    Err(CliError::new(Code::AddressInUse, "no six free ports were found on 127.0.0.1")
-        .with_remedy(format!("free some between {LOWEST} and {HIGHEST}")))
+    Err(CliError::new(Code::AddressInUse, "cannot find six free ports on 127.0.0.1")
+        .with_remedy(format!("free some ports between {LOWEST} and {HIGHEST}")))
 }
 
 /// Refuses when somebody else listens on a port that is ours.
@@ -52,10 +52,10 @@ pub(super) fn require_free(ports: &[u16]) -> Result<()> {
         None => Ok(()),
         Some(port) => Err(CliError::new(
             Code::AddressInUse,
-            format!("127.0.0.1:{port}, which this fleet uses, is taken by another program"),
+            format!("127.0.0.1:{port}, which this fleet uses, is in use by another program"),
         )
         .with_remedy(
-            "stop that program (perhaps another `strongroom dev`), or give another --data \
+            "stop that program (perhaps another `strongroom dev`), or use another --data \
              directory",
         )),
     }

@@ -28,10 +28,7 @@ impl Story<'_> {
         let refusals = self.probe().await;
         self.start_agent().await?;
         let [without, with_an_old_one] = refusals?;
-        self.narrator.say(&format!(
-            "a commit without its key bundle is refused: {without}; with an older key bundle that \
-             lacks the key, too: {with_an_old_one}"
-        ))
+        self.narrator.detail(&format!("The coordinators rejected a backup without keys ({without}) and one with outdated keys ({with_an_old_one})."))
     }
 
     async fn probe(&self) -> Result<[Code; 2]> {
@@ -59,7 +56,7 @@ impl Story<'_> {
             })
             .await?;
         let head = session.head.clone().ok_or_else(|| {
-            CliError::new(Code::Internal, "the probe needs a cluster with a recovery point")
+            CliError::new(Code::Internal, "this check needs a cluster that has a backup")
         })?;
         let write_id = Some(client.next_write_id());
         let lease = client
@@ -120,12 +117,12 @@ impl Story<'_> {
         let random: &dyn Random = &*self.context.env.random;
         let now = self.context.env.clock.now();
         let unfit = |what: &str| {
-            CliError::new(Code::Internal, format!("the fleet's answer has no valid {what}"))
+            CliError::new(Code::Internal, format!("the coordinator's response has no valid {what}"))
         };
         let cluster = session.cluster.clone().unwrap_or_default();
         let identity = bundle::Identity {
-            fleet: FleetId::from_slice(&session.fleet_id).map_err(|_| unfit("fleet id"))?,
-            cluster: ClusterId::from_slice(&cluster.cluster_id).map_err(|_| unfit("cluster id"))?,
+            fleet: FleetId::from_slice(&session.fleet_id).map_err(|_| unfit("fleet ID"))?,
+            cluster: ClusterId::from_slice(&cluster.cluster_id).map_err(|_| unfit("cluster ID"))?,
             lineage: head.lineage,
             sequence: Sequence::new(head.sequence).next(),
             epoch: Epoch::new(session.epoch),
@@ -134,7 +131,7 @@ impl Story<'_> {
         let kek = bundle::Kek::generate(random);
         let keyring = Keyring::create(head.lineage, &kek, signing, now, random);
         let failed = |error: bundle::SealError| {
-            CliError::new(error.code(), format!("the probe's bundle could not be sealed: {error}"))
+            CliError::new(error.code(), format!("cannot encrypt the test bundle: {error}"))
         };
         let mut config =
             ConfigSealer::new(BundleFormat::V1, Vec::new(), &keyring, identity).map_err(failed)?;
@@ -187,10 +184,10 @@ impl Story<'_> {
         match answer {
             Err(error) if error.code() == Code::KeyBundleIncomplete => Ok(error.code()),
             Err(error) => Err(CliError::from(error)
-                .during("the fleet should have answered KEY_BUNDLE_INCOMPLETE, but")),
+                .during("expected KEY_BUNDLE_INCOMPLETE, but got another error")),
             Ok(_) => Err(CliError::new(
                 Code::Internal,
-                "the fleet acknowledged a recovery point that nobody can open",
+                "the coordinators accepted a backup that cannot be decrypted",
             )),
         }
     }
@@ -219,7 +216,7 @@ async fn upload(
     let messages: Vec<v1::UploadBundleRequest> =
         parts.into_iter().map(|part| v1::UploadBundleRequest { part: Some(part) }).collect();
     client
-        .call("uploading the probe's bundle", |channel| {
+        .call("uploading the test bundle", |channel| {
             let messages = futures::stream::iter(messages.clone());
             async move { BackupClient::new(channel).upload_bundle(messages).await }
         })

@@ -62,15 +62,15 @@ impl Server {
         self.child.id()
     }
 
-    /// Fails if it has ended by itself, with the end of its log.
+    /// Fails if it has exited unexpectedly, with the end of its log.
     pub(super) fn require_alive(&mut self) -> Result<()> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
             Ok(Some(status)) => Err(CliError::new(
                 Code::Unavailable,
-                format!("{} ended by itself ({status}): {}", self.name, last_line(&self.log)),
+                format!("{} exited unexpectedly ({status}): {}", self.name, last_line(&self.log)),
             )
-            .with_remedy(format!("its log is {}", agent::shown::path(&self.log)))),
+            .with_remedy(format!("see its log, {}", agent::shown::path(&self.log)))),
             Err(error) => Err(CliError::io("watch", &self.log, &error)),
         }
     }
@@ -125,7 +125,7 @@ fn last_line(log: &Path) -> String {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text[text.len().saturating_sub(4096)..]).into_owned();
     let line = text.lines().rfind(|line| !line.trim().is_empty() && !line.starts_with("  help: "));
-    line.unwrap_or("it logged nothing").to_owned()
+    line.unwrap_or("its log is empty").to_owned()
 }
 
 #[cfg(test)]

@@ -97,7 +97,7 @@ impl Running {
             .map_err(|_| {
                 CliError::new(
                     Code::DeadlineExceeded,
-                    format!("`strongroom {what}` did not end within {} s", DEADLINE.as_secs()),
+                    format!("`strongroom {what}` did not finish within {} s", DEADLINE.as_secs()),
                 )
             })?
             .map_err(|error| {
@@ -110,7 +110,7 @@ impl Running {
         serde_json::from_slice(answer.unwrap_or_default()).map_err(|error| {
             CliError::new(
                 Code::Internal,
-                format!("`strongroom {what}` gave an answer that is not JSON: {error}"),
+                format!("`strongroom {what}` printed invalid JSON: {error}"),
             )
         })
     }

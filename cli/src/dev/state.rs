@@ -78,8 +78,8 @@ impl State {
     /// # Errors
     /// When it belongs to something else, is in use, or cannot be written.
     pub(super) fn open(root: &Path, context: &Context, usual_ports: bool) -> Result<Self> {
-        let root = std::path::absolute(root)
-            .map_err(|error| CliError::io("find the way to", root, &error))?;
+        let root =
+            std::path::absolute(root).map_err(|error| CliError::io("resolve", root, &error))?;
         let saved_path = root.join(SAVED);
         if !saved_path.exists() {
             refuse_foreign(&root)?;
@@ -130,7 +130,7 @@ impl State {
     /// When it cannot be written.
     pub(super) fn save(&self) -> Result<()> {
         let text = serde_json::to_string_pretty(&self.saved).map_err(|error| {
-            CliError::new(Code::Internal, format!("the state cannot be put as JSON: {error}"))
+            CliError::new(Code::Internal, format!("cannot encode the demo state as JSON: {error}"))
         })?;
         let (path, partial) = (self.path(SAVED), self.path("dev.json.partial"));
         std::fs::write(&partial, text)
@@ -173,7 +173,7 @@ fn read(path: &Path) -> Result<Option<Saved>> {
             Code::InvalidConfig,
             format!("{} cannot be used: {why}", agent::shown::path(path)),
         )
-        .with_remedy("give another --data directory, or remove this one")
+        .with_remedy("use another --data directory, or remove this one")
     };
     let saved: Saved =
         serde_json::from_slice(&text).map_err(|error| unusable(error.to_string()))?;
@@ -197,12 +197,12 @@ fn refuse_foreign(root: &Path) -> Result<()> {
         Some(name) => Err(CliError::new(
             Code::AlreadyExists,
             format!(
-                "{} holds {} and no trial fleet: it is not taken over",
+                "{} contains {} and is not a demo directory; nothing was changed",
                 agent::shown::path(root),
                 name.to_string_lossy()
             ),
         )
-        .with_remedy("give a directory that is empty or absent with --data")),
+        .with_remedy("pass an empty or new directory to --data")),
     }
 }
 
@@ -218,9 +218,9 @@ fn lock(root: &Path) -> Result<File> {
         Ok(()) => Ok(file),
         Err(std::fs::TryLockError::WouldBlock) => Err(CliError::new(
             Code::Busy,
-            format!("another `strongroom dev` runs in {}", agent::shown::path(root)),
+            format!("another `strongroom dev` is running in {}", agent::shown::path(root)),
         )
-        .with_remedy("stop that one, or give another --data directory")),
+        .with_remedy("stop it, or use another --data directory")),
         Err(std::fs::TryLockError::Error(error)) => Err(CliError::io("lock", &path, &error)),
     }
 }

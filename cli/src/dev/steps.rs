@@ -33,7 +33,7 @@ pub(super) struct Point {
     pub(super) sequence: u64,
     /// When it was committed, RFC 3339 with milliseconds.
     pub(super) committed: String,
-    /// `full`, `delta` or `unchanged`.
+    /// `full`, `incremental` or `unchanged`.
     pub(super) form: &'static str,
     /// Sealed bytes it added.
     pub(super) added_bytes: u64,
@@ -55,10 +55,10 @@ impl Story<'_> {
         let operator = self.state.path("operator");
         if self.state.is_used_again {
             let root = self.state.root().display().to_string();
-            self.narrator.say(&format!("{root} holds a fleet already: it is started again"))?;
+            self.narrator.detail(&format!("Reusing the fleet in {root}."))?;
         } else {
             let root = self.state.root().display().to_string();
-            self.narrator.say(&format!("a new fleet, all of it in {root}"))?;
+            self.narrator.detail(&format!("Creating a fleet in {root}."))?;
         }
         if !operator.join(RECOVERY_PUB).exists() {
             let seed = operator.join(RECOVERY_KEY);
@@ -66,11 +66,8 @@ impl Story<'_> {
                 ["key", "init", "--out", "--seed-file"].map(OsStr::new);
             let arguments = [key, init, out, operator.as_os_str(), seed_file, seed.as_os_str()];
             self.runner.run(arguments).await?;
-            self.narrator.say(
-                "the recovery key is made, as five shares of which any three rebuild it: the \
-                 coordinators learn only its public half; in earnest each share has a holder of \
-                 its own, and no recovery.key is written",
-            )?;
+            self.narrator.detail("Created the recovery key as five shares, any three of which rebuild it. The coordinators \
+                 get only the public key. The demo also saves the private key in recovery.key.")?;
         }
         let recovery = self.recovery_public()?;
         // Kept before it is started: an interruption stops what it finds here.
@@ -80,12 +77,8 @@ impl Story<'_> {
         let status = fleet.start_all().await?;
         let leader = status.nodes.iter().find(|node| node.leader);
         let leader = leader.map_or_else(String::new, |node| node.name.clone());
-        let pids: Vec<String> =
-            (0..3).filter_map(|at| fleet.pid(at)).map(|pid| pid.to_string()).collect();
         self.narrator.say(&format!(
-            "three coordinators run as processes {} and have elected {leader} in term {}",
-            pids.join(", "),
-            status.term
+            "Started three coordinators, the servers that store backups. The leader is {leader}."
         ))
     }
 
@@ -127,7 +120,10 @@ impl Story<'_> {
         let registered = self.runner.run(arguments).await?;
         let id = text_of(&registered, "cluster_id")?;
         let party = Party::Agent(id.parse::<ClusterId>().map_err(|error| {
-            CliError::new(Code::Internal, format!("the fleet gave no cluster id: {error}"))
+            CliError::new(
+                Code::Internal,
+                format!("the coordinators returned an invalid cluster ID: {error}"),
+            )
         })?);
         let identity = Identity { fleet: self.state.saved.fleet, party };
         let tls = self.pki.issue(&format!("agent-{name}"), &identity)?;
@@ -138,9 +134,8 @@ impl Story<'_> {
         let (leader, _) = self.fleet()?.leader().await?;
         let agent_config = configs::agent(&self.state, leader, name, &tls, &socket, &source, keys)?;
         self.cluster = Cluster { name: name.to_owned(), id, agent_config, socket };
-        self.narrator.say(&format!(
-            "cluster {name} is registered with the fleet by the key its agent signs with"
-        ))
+        self.narrator
+            .detail(&format!("Registered cluster {name} with the signing key of its agent."))
     }
 
     /// Goes on with the cluster that was enrolled at an earlier start.
@@ -171,7 +166,7 @@ impl Story<'_> {
         let log = self.state.log("agent");
         let agent = self.agent.insert(Server::start(&self.exe, "agent", arguments, &log)?);
         let socket = self.cluster.socket.clone();
-        wait::until("an answer of the agent", AGENT_DEADLINE, async || {
+        wait::until("the agent to start", AGENT_DEADLINE, async || {
             agent.require_alive()?;
             let Ok(channel) = proto::channel::unix_channel(&socket).await else { return Ok(None) };
             let mut client = proto::v1::local_agent_client::LocalAgentClient::new(channel);
@@ -250,8 +245,8 @@ impl Story<'_> {
         ];
         self.runner.run(arguments).await?;
         let bytes = file.metadata().map_or(0, |metadata| metadata.len());
-        self.narrator.say(&format!(
-            "{} is exported, still sealed, to one file of {}",
+        self.narrator.detail(&format!(
+            "Exported {} to an encrypted file of {}.",
             point.name,
             ByteCount::new(bytes)
         ))?;
@@ -271,7 +266,7 @@ impl Point {
             form: match (flag("unchanged"), flag("full")) {
                 (true, _) => "unchanged",
                 (false, true) => "full",
-                (false, false) => "delta",
+                (false, false) => "incremental",
             },
             added_bytes: number("added_bytes"),
         })
@@ -280,11 +275,9 @@ impl Point {
 
 /// A text of a verb's answer.
 fn text_of(answer: &Value, name: &str) -> Result<String> {
-    answer
-        .get(name)
-        .and_then(Value::as_str)
-        .map(str::to_owned)
-        .ok_or_else(|| CliError::new(Code::Internal, format!("the verb's answer lacks {name:?}")))
+    answer.get(name).and_then(Value::as_str).map(str::to_owned).ok_or_else(|| {
+        CliError::new(Code::Internal, format!("the command's output has no field {name:?}"))
+    })
 }
 
 /// Fails with the first differences, if there are any.
@@ -301,7 +294,7 @@ pub(super) fn require_equal(expected: &Tree, found: &Path) -> Result<()> {
     Err(CliError::new(
         Code::NotEqual,
         format!(
-            "{} is not equal to what was backed up, in {}: {}",
+            "{} differs from the backup in {}: {}",
             agent::shown::path(found),
             count(differences.len() as u64, "place"),
             first.join("; ")

@@ -52,19 +52,19 @@ struct Summary<'s> {
 
 impl<'a> Story<'a> {
     /// Opens or makes the state directory, with the ports that people know if they are free and
-    /// `usual_ports` asks for them.
+    /// this is the tour.
     ///
     /// # Errors
     /// When it cannot be used.
-    pub(super) fn open(data: &Path, usual_ports: bool, context: &'a Context) -> Result<Self> {
+    pub(super) fn open(data: &Path, is_tour: bool, context: &'a Context) -> Result<Self> {
         let exe = std::env::current_exe().map_err(|error| {
-            CliError::new(Code::Internal, format!("this program does not find itself: {error}"))
+            CliError::new(Code::Internal, format!("cannot locate the strongroom binary: {error}"))
         })?;
-        let state = State::open(data, context, usual_ports)?;
+        let state = State::open(data, context, is_tour)?;
         let pki = Pki::open(&state.path("pki"), state.saved.fleet, context.now.date())?;
         Ok(Self {
             context,
-            narrator: Narrator::new(context),
+            narrator: Narrator::new(context, is_tour),
             runner: Runner::new(exe.clone(), state.path("operator")),
             state,
             pki,
@@ -80,9 +80,9 @@ impl<'a> Story<'a> {
     /// # Errors
     /// When a step comes before the fleet, which only a fault of ours can do.
     pub(super) fn fleet(&mut self) -> Result<&mut Fleet> {
-        self.fleet.as_mut().ok_or_else(|| {
-            CliError::new(Code::Internal, "this step of the story needs the coordinators")
-        })
+        self.fleet
+            .as_mut()
+            .ok_or_else(|| CliError::new(Code::Internal, "the coordinators have not been started"))
     }
 
     /// Names the step in a failure and where the logs are.
@@ -92,8 +92,7 @@ impl<'a> Story<'a> {
     pub(super) fn explain(&self, told: Result<()>) -> Result<()> {
         told.map_err(|error| {
             let remedy = format!(
-                "the story stopped at {:?}; the logs of all processes are in {}",
-                self.narrator.step(),
+                "the logs of all processes are in {}",
                 agent::shown::path(self.state.path("logs"))
             );
             error.during(self.narrator.step()).and_remedy(&remedy)
@@ -137,8 +136,11 @@ impl<'a> Story<'a> {
             });
         }
         match job {
-            Job::Once(_) => self.context.screen.line("all of it held"),
-            Job::Tour => self.context.screen.line("stopped; start it again the same way"),
+            Job::Once(_) => self.context.screen.line("All checks passed."),
+            Job::Tour => self
+                .context
+                .screen
+                .line("Stopped. Run the same command to start the demo fleet again."),
         }
     }
 }

@@ -22,9 +22,9 @@ const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// The first lines, for who has never heard of it.
 const ABOUT: &str = "\
-strongroom keeps the configuration of Kubernetes clusters, and the keys that open it, sealed on
-three or more servers. Here is all of it on this machine, with an example cluster that is backed
-up, lost and brought back. That takes about a minute.
+strongroom makes encrypted backups of Kubernetes configuration and secrets.
+This tour backs up example files, breaks things, and restores them. Everything
+runs on this machine, and it takes about a minute.
 ";
 
 /// Tells the story, once per state directory, and runs the fleet until `interrupted`.
@@ -36,14 +36,11 @@ pub(super) async fn tell(story: &mut Story<'_>, interrupted: &CancellationToken)
     match story.state.saved.live_cluster.clone() {
         None => story.tell_all().await?,
         Some(live) => {
-            story.narrator.say(
-                "the story was told at an earlier start and is not told again; give another \
-                 --data directory to see it anew",
-            )?;
+            story.narrator.say("Skipped the tour, which has already run here. To see it again, pass a new --data directory.")?;
             story.resume_cluster(&live)?;
             story.narrator.begin("starting the agent");
             story.start_agent().await?;
-            story.narrator.say(&format!("the agent of {live} runs again"))?;
+            story.narrator.say(&format!("Started the agent of cluster {live}."))?;
         }
     }
     story.print_places()?;
@@ -58,9 +55,9 @@ impl Story<'_> {
         let source = self.state.path("source");
         examples::write(&source)?;
         let tree = Tree::read(&source)?;
-        self.narrator.say(&format!(
-            "the workload cluster is the example of deploy/examples: {}, a NeuVector export \
-             with its store Secret, Vault's unseal keys, Secrets, ConfigMaps, CRDs",
+        self.narrator.detail(&format!(
+            "Created an example cluster of {}: Secrets, ConfigMaps, CRDs, Vault unseal keys and a \
+             NeuVector export with its store Secret.",
             count(tree.len(), "item")
         ))?;
         let name = self.next_cluster_name("harbour")?;
@@ -90,8 +87,8 @@ impl Story<'_> {
             .flatten()
             .filter_map(|bundle| bundle.get("kind")?.as_str())
             .collect();
-        self.narrator.say(&format!(
-            "it consists of {} sealed files ({}); no coordinator can open any of them",
+        self.narrator.detail(&format!(
+            "The backup consists of {} encrypted files ({}).",
             kinds.len(),
             kinds.join(", ")
         ))
@@ -107,10 +104,9 @@ impl Story<'_> {
         std::fs::write(&path, changed).map_err(|error| CliError::io("change", &path, &error))?;
         let point = self.backup().await?;
         self.narrator.say(&format!(
-            "somebody changes the Secret {}; the next backup, {}, is a {} of what changed",
+            "Changed the password in {} by mistake. Backup {} stores only that change.",
             examples::SECRET,
-            point.name,
-            point.form
+            point.name
         ))
     }
 
@@ -156,15 +152,11 @@ impl Story<'_> {
         if let Some(other) = touched {
             return Err(CliError::new(
                 Code::NotEqual,
-                format!("{} {} although only the Secret was asked for", other.path, other.what),
+                format!("{} {} although only the Secret was restored", other.path, other.what),
             ));
         }
         let point = self.backup().await?;
-        self.narrator.say(&format!(
-            "the Secret is back as it was at {}, and nothing else was touched; a sealed safety \
-             copy was taken first, and {} keeps the result",
-            first.committed, point.name
-        ))?;
+        self.narrator.say(&format!("Restored the old password from {}, without touching anything else. Backup {} has the result.", first.name, point.name))?;
         Ok(point)
     }
 
@@ -180,11 +172,7 @@ impl Story<'_> {
         self.state.saved.live_cluster = Some(name.clone());
         self.state.saved.lost_cluster = Some((lost.to_owned(), first.committed.clone()));
         self.state.save()?;
-        self.narrator.say(&format!(
-            "the coordinators run again; the rebuilt cluster has a new agent with new keys, and \
-             its first backup, {}",
-            point.name
-        ))
+        self.narrator.say(&format!("Restarted the coordinators, and enrolled the restored files as cluster {name} (backup {}).", point.name))
     }
 
     /// Where everything listens, and what to try.
@@ -193,14 +181,14 @@ impl Story<'_> {
         if screen.is_json() {
             return Ok(());
         }
-        let mut text = String::from("\nlistening\n");
+        let mut text = String::from("\nThe coordinators are running:\n");
         let places = configs::addresses(&self.state);
         let metrics = configs::metrics_addresses(&self.state);
         for ((name, grpc), metrics) in configs::COORDINATORS.iter().zip(places).zip(metrics) {
             text.push_str(&format!("  {name}  gRPC {grpc}  http://{metrics}/metrics\n"));
         }
         let root = self.state.root().to_string_lossy();
-        text.push_str(&format!("\ntry it in another terminal\n  cd {}\n", quoted(&root)));
+        text.push_str(&format!("\nTry it in another terminal:\n  cd {}\n", quoted(&root)));
         let (program, directory) = self.program();
         text.push_str("  export STRONGROOM_OPERATOR_DIR=$PWD/operator");
         if let Some(directory) = directory {
@@ -211,8 +199,9 @@ impl Story<'_> {
             text.push_str(&format!("  {program} {command}\n"));
         }
         text.push_str(
-            "\nCtrl-C stops all of it, and the next start goes on from here. `logs` has what each \
-             process says.\nTo be rid of all of it, stop it and remove that directory.\n",
+            "\nOnly this demo keeps the recovery key in a file. In production, you split it among \
+             several people.\nCtrl-C stops the demo. That directory holds its data and logs; delete it \
+             to start over.\n",
         );
         screen.text(&text)
     }
@@ -235,8 +224,9 @@ impl Story<'_> {
                 .into();
         let key = format!("--recovery-key operator/{RECOVERY_KEY}");
         if let Some((lost, _)) = &self.state.saved.lost_cluster {
-            commands.push(format!("backup diff {lost}@1 {lost}@2 {key}"));
-            commands.push(format!("restore --point {lost}@1 --to restored/before {key}"));
+            commands.push(format!("changes --since 7d {key}"));
+            commands.push(format!("backup history secret.yaml --cluster {lost} {key}"));
+            commands.push(format!("restore --backup {lost}@1 --to restored/before {key}"));
         }
         let live = &self.cluster.name;
         commands.push(format!(

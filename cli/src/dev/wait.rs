@@ -33,7 +33,7 @@ where
         Ok(found) => found,
         Err(_) => Err(CliError::new(
             Code::DeadlineExceeded,
-            format!("{fact} did not happen within {} s", deadline.as_secs()),
+            format!("timed out after {} s waiting for {fact}", deadline.as_secs()),
         )),
     }
 }

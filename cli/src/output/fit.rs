@@ -13,8 +13,6 @@ const SHORT: usize = 10;
 const SENTENCE_WORDS: usize = 6;
 /// No sentence is read in a narrower column.
 const SENTENCE_MIN: usize = 30;
-/// Where words have to be broken, no piece is shorter.
-const PIECE_MIN: usize = 16;
 /// Parts of a longer table would be too far apart.
 const PARTED_ROWS_MAX: usize = 50;
 
@@ -32,15 +30,17 @@ pub(super) fn table(cells: &Cells, details: &[String], room: Option<usize>) -> S
         // Cells contain no newlines, so each line is one row.
         return with_details(lines(&whole).split_inclusive('\n').map(str::to_owned), details);
     };
-    let narrowed = |word_max| {
-        let widths = narrowed(cells, &widths, word_max, room)?;
+    let narrowed = || {
+        let widths = narrowed(cells, &widths, room)?;
         Some(with_details(cells.chunks(1).map(|row| in_widths(made(row, &all), &widths)), details))
     };
     let has_sentences = cells.iter().flatten().any(|cell| is_sentence(cell) || is_command(cell));
     let has_details = details.iter().any(|lines| !lines.is_empty());
-    let fitted = narrowed(usize::MAX).or_else(|| match has_sentences || has_details {
+    let fitted = narrowed().or_else(|| match has_sentences || has_details {
         true => None,
-        false => in_parts(cells, &widths, room).or_else(|| narrowed(PIECE_MIN)),
+        // One card per row would be too long to read, so the rows overflow.
+        false if cells.len() > PARTED_ROWS_MAX + 1 => Some(lines(&whole)),
+        false => in_parts(cells, &widths, room),
     });
     fitted.unwrap_or_else(|| cards(cells, details, room))
 }
@@ -72,12 +72,12 @@ fn longest_word(cell: &str) -> usize {
     cell.split(' ').map(|word| word.chars().count()).max().unwrap_or(0)
 }
 
-/// Column widths that fit when the widest columns wrap at spaces, and within words longer than `word_max`.
-fn narrowed(cells: &Cells, widths: &[usize], word_max: usize, room: usize) -> Option<Vec<usize>> {
+/// Column widths that fit when the widest columns wrap at spaces.
+fn narrowed(cells: &Cells, widths: &[usize], room: usize) -> Option<Vec<usize>> {
     let least = |cell: &String| match cell.chars().count() {
         length if length <= SHORT || is_command(cell) => length,
         _ if is_sentence(cell) => longest_word(cell).max(SENTENCE_MIN),
-        _ => longest_word(cell).min(word_max),
+        _ => longest_word(cell),
     };
     let all: Vec<usize> = (0..widths.len()).collect();
     let least = |at: &usize| cells.iter().map(|row| least(&row[*at])).max().unwrap_or(0);
@@ -98,7 +98,7 @@ fn in_widths(mut table: Table, widths: &[usize]) -> String {
 /// As several below each other, each with the first column, where that tells the rows apart.
 fn in_parts(cells: &Cells, widths: &[usize], room: usize) -> Option<String> {
     let names: std::collections::BTreeSet<&String> = cells.iter().map(|row| &row[0]).collect();
-    if names.len() < cells.len() || cells.len() > PARTED_ROWS_MAX + 1 {
+    if names.len() < cells.len() {
         return None;
     }
     let mut parts = vec![vec![0]];
@@ -182,8 +182,11 @@ mod tests {
     }
 
     #[test]
-    fn rows_that_only_their_last_cell_tells_apart_stay_together() {
+    fn long_words_are_not_broken() {
         let text = fitted(&["KIND|PATH", "file|a", "file|0123456789/0123456789/0123456789"], 28);
-        assert_eq!(text, "KIND  PATH\nfile  a\nfile  0123456789/0123456789/\n      0123456789\n");
+        assert_eq!(
+            text,
+            "KIND  file\nPATH  a\n\nKIND  file\nPATH  0123456789/0123456789/0123456789\n"
+        );
     }
 }

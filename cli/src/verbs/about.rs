@@ -32,20 +32,27 @@ pub(crate) const fn version_text() -> &'static str {
 /// Arguments of `completion`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The packages install it. Else put this into the shell's start file:
+The packages install completion for you. Otherwise, add one line to your shell's startup file:
   ~/.bashrc                   source <(strongroom completion bash)
   ~/.zshrc, after compinit    source <(strongroom completion zsh)
-  ~/.config/fish/config.fish  strongroom completion fish | source")]
+  ~/.config/fish/config.fish  strongroom completion fish | source
+
+Examples:
+  # Install completion of commands, flags, cluster names and backup IDs for fish
+  strongroom completion fish > ~/.config/fish/completions/strongroom.fish")]
 pub struct CompletionArgs {
-    /// The shell
+    /// Shell to print the script for
     #[arg(value_enum, hide_possible_values = true, value_name = "bash|zsh|fish")]
     pub shell: Shell,
 }
 
 /// Arguments of `manual`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Install the manual pages for the current user
+  strongroom manual --out ~/.local/share/man/man1")]
 pub struct ManualArgs {
-    /// Where the pages are written, as ~/.local/share/man/man1; older ones there are replaced
+    /// Directory to write the pages to; existing pages are replaced
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
 }
@@ -75,7 +82,7 @@ struct ManualView {
 
 pub(crate) fn manual(arguments: &ManualArgs, context: &Context) -> Result<()> {
     let out = &arguments.out;
-    std::fs::create_dir_all(out).map_err(|error| CliError::io("make", out, &error))?;
+    std::fs::create_dir_all(out).map_err(|error| CliError::io("create", out, &error))?;
     let mut command = Cli::command().disable_help_subcommand(true);
     command.build();
     let mut pages = Vec::new();
@@ -97,7 +104,7 @@ fn write_pages(verb: &Command, out: &Path, pages: &mut Vec<PathBuf>) -> Result<(
         }
         end.control("fi", []);
     }
-    let more = "strongroom(1), and docs/commands.md in /usr/share/doc/strongroom";
+    let more = "strongroom(1), and docs/reference/commands.md in /usr/share/doc/strongroom";
     end.control("SH", ["SEE ALSO"]).text([roman(more)]);
     let page = Man::new(verb.clone().override_usage(usage).after_help(Resettable::Reset))
         // The same bytes on each day; an empty word would be no word.

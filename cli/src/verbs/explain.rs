@@ -9,14 +9,25 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::exit_codes;
 use crate::finding_kinds::{self, Teller, first_sentence, severities};
 use crate::output::{Rows, sheet};
 
+/// The topic that lists the exit codes.
+const EXIT_CODES: &str = "exit-codes";
+
 /// Arguments of `explain`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Explain the finding in an alert
+  strongroom explain source-unreadable
+  # Explain an error code
+  strongroom explain NOT_EQUAL
+  # List the exit codes
+  strongroom explain exit-codes")]
 pub struct ExplainArgs {
-    /// Kind of a finding, as source-unreadable; an error code, as NOT_EQUAL; or what a program ended with, as 6
-    /// [default: list all of them]
+    /// A finding kind, an error code, an exit code such as 6, or `exit-codes`
+    /// [default: list all findings and error codes]
     #[arg(value_name = "KIND|CODE")]
     pub word: Option<String>,
 }
@@ -62,6 +73,9 @@ pub(crate) fn run(arguments: &ExplainArgs, context: &Context) -> Result<()> {
     let all = ExplainView::all();
     match &arguments.word {
         None => context.screen.show(&all, ExplainView::list),
+        Some(word) if plain_word(word) == EXIT_CODES => context
+            .screen
+            .show(&ExplainView { findings: Vec::new(), ..all }, |_| exit_codes::help()),
         Some(word) => context.screen.show(&all.about(word)?, ExplainView::explain),
     }
 }
@@ -92,23 +106,24 @@ impl ExplainView {
         if !self.findings.is_empty() || !self.codes.is_empty() {
             return Ok(self);
         }
-        let kinds = finding_kinds::all().map(|(_, kind)| kind.name.to_owned());
+        let kinds =
+            finding_kinds::all().map(|(_, kind)| kind.name).chain([EXIT_CODES]).map(str::to_owned);
         let known: Vec<String> =
             kinds.chain(Code::ALL.iter().map(|code| plain_word(code.as_str()))).collect();
         let remedy = match agent::meant(&name, known.iter().map(String::as_str)) {
             Some(alike) => format!("did you mean `strongroom explain {alike}`?"),
-            None => "`strongroom explain` alone prints all that there are".to_owned(),
+            None => "run `strongroom explain` to list all findings and error codes".to_owned(),
         };
-        let message = format!("there is no finding and no error code {word:?}");
+        let message = format!("unknown finding or error code {word:?}");
         Err(CliError::new(Code::NothingMatches, message).with_remedy(remedy))
     }
 
     fn list(&self) -> String {
-        let mut findings = Rows::new(&["FINDING", "SEVERITY", "WHAT"]);
+        let mut findings = Rows::new(&["FINDING", "SEVERITY", "DESCRIPTION"]);
         for finding in &self.findings {
             findings.push([finding.kind, finding.severity, first_sentence(finding.meaning)]);
         }
-        let mut codes = Rows::new(&["ERROR CODE", "EXIT", "WHAT"]);
+        let mut codes = Rows::new(&["ERROR CODE", "EXIT", "DESCRIPTION"]);
         for code in &self.codes {
             codes.push([code.code, &code.exit_code.to_string(), first_sentence(code.meaning)]);
         }
@@ -142,26 +157,26 @@ impl FindingKindView {
     fn explain(&self) -> String {
         let (teller, kind) = self.entry;
         let clear = format!(
-            "`strongroom finding clear --kind {}`, with --cluster, --node and --subject as `strongroom finding list` \
-             has them",
+            "run `strongroom finding clear --kind {}` with the --cluster, --node and --subject that \
+             `strongroom finding list` shows",
             self.kind
         );
         let ends = match kind.end {
-            FindingEnd::ByItself => "by itself, with its cause".to_owned(),
-            FindingEnd::ByPerson => format!("when somebody clears it: {clear}"),
+            FindingEnd::ByItself => "automatically, when the cause is fixed".to_owned(),
+            FindingEnd::ByPerson => format!("manually: {clear}"),
             FindingEnd::Either => {
                 format!(
-                    "by itself, with its cause; or when somebody says that it is meant so: {clear}"
+                    "automatically, when the cause is fixed; if the condition is intended, {clear}"
                 )
             }
         };
         let (key, directory) = teller.directory();
-        let title = format!("{}: a finding, {}\n", self.kind, severities(kind));
+        let title = format!("{} (finding): {}\n", self.kind, severities(kind));
         title
             + &sheet(&[
-                ("what", self.meaning),
-                ("help", self.remedy),
-                ("ends", &ends),
+                ("meaning", self.meaning),
+                ("fix", self.remedy),
+                ("clears", &ends),
                 ("logs", &teller.logs().join("\n")),
                 (key, directory),
             ])
@@ -170,9 +185,9 @@ impl FindingKindView {
 
 impl CodeView {
     fn explain(&self) -> String {
-        let again = if self.retryable { ", and the same may succeed later" } else { "" };
-        let title = format!("{}: an error, exit code {}{again}\n", self.code, self.exit_code);
-        title + &sheet(&[("what", self.meaning), ("help", self.remedy)])
+        let again = if self.retryable { "; a retry may succeed" } else { "" };
+        let title = format!("{} (error): exit code {}{again}\n", self.code, self.exit_code);
+        title + &sheet(&[("meaning", self.meaning), ("fix", self.remedy)])
     }
 }
 
@@ -209,7 +224,7 @@ mod tests {
         for (word, said) in [
             ("source-unreadible", "did you mean `strongroom explain source-unreadable`?"),
             ("NO_SPAC", "did you mean `strongroom explain no-space`?"),
-            ("xyz", "`strongroom explain` alone prints all"),
+            ("xyz", "run `strongroom explain` to list all"),
         ] {
             let error = ExplainView::all().about(word).err().unwrap();
             let text = error.render(crate::args::Format::Table).unwrap();

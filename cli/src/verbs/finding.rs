@@ -18,31 +18,41 @@ use crate::views::{FindingView, finding_rows};
 pub enum Verb {
     /// List the findings of the fleet, its coordinators and its clusters
     List(ListArgs),
-    /// Take a finding away that is dealt with; it comes back if its cause is still there
+    /// Clear a finding that you have dealt with
+    ///
+    /// The finding is raised again if its cause persists. Without --cluster or --node, this clears a fleet-wide finding.
     Clear(ClearArgs),
 }
 
 /// Arguments of `finding list`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # List the active findings
+  strongroom finding list
+  # List them while the coordinators have no quorum
+  strongroom finding list --stale")]
 pub struct ListArgs {
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }
 
 /// Arguments of `finding clear`. Without --cluster and --node it is one of the fleet.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Confirm that a source was emptied on purpose
+  strongroom finding clear --kind source-emptied --cluster prod-eu --subject vault")]
 pub struct ClearArgs {
-    /// Its kind, as `finding list` prints it
+    /// Kind of the finding, as shown by `finding list`
     #[arg(long, value_name = "KIND")]
     pub kind: String,
-    /// The cluster that it is of
+    /// Cluster that the finding belongs to
     #[arg(long, value_name = "NAME", conflicts_with = "node")]
     pub cluster: Option<String>,
-    /// Node id or name of the coordinator that it is of
+    /// Node ID or name of the coordinator that the finding belongs to
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
-    /// Which one, where a kind stands several times
+    /// Subject of the finding, as shown by `finding list`, if it has one
     #[arg(long, value_name = "SUBJECT", default_value = "")]
     pub subject: String,
 }
@@ -68,7 +78,9 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
         false => finding_rows(views, context.now.time_zone()),
     })?;
     if !views.is_empty() {
-        context.screen.note("`strongroom explain KIND` says what each means, and where to look");
+        context
+            .screen
+            .note("run `strongroom explain KIND` for the meaning of a finding and how to fix it");
     }
     Ok(())
 }
@@ -96,7 +108,7 @@ async fn clear(arguments: &ClearArgs, context: &Context) -> Result<()> {
     let view = ClearView { cleared: FindingView::from(found) };
     context.screen.show(&view, |ClearView { cleared }| {
         format!(
-            "cleared {}: {}\nit comes back if its cause is still there\n",
+            "cleared {}: {}\nthe finding is raised again if its cause persists\n",
             plain(&cleared.name()),
             plain(&cleared.message)
         )
@@ -126,14 +138,14 @@ fn chosen<'s>(status: &'s v1::GetStatusResponse, arguments: &ClearArgs) -> Resul
     };
     let kind = &arguments.kind;
     let message = match of_kind.is_empty() {
-        true => format!("there is no finding {kind:?} of {of}: nothing was cleared"),
-        false => format!("there is no finding {kind:?} of {of} {about}: nothing was cleared"),
+        true => format!("nothing was cleared: {of} has no finding {kind:?}"),
+        false => format!("nothing was cleared: {of} has no finding {kind:?} {about}"),
     };
     let subjects: Vec<String> =
         of_kind.iter().map(|finding| format!("{:?}", finding.subject)).collect();
     Err(CliError::new(Code::NothingMatches, message).with_remedy(match subjects.is_empty() {
-        true => "`strongroom finding list` prints the findings there are".to_owned(),
-        false => format!("it stands with --subject {}", subjects.join(", ")),
+        true => "run `strongroom finding list` to see the active findings".to_owned(),
+        false => format!("pass --subject {}", subjects.join(" or ")),
     }))
 }
 
@@ -143,7 +155,7 @@ fn scope(status: &v1::GetStatusResponse, arguments: &ClearArgs) -> Result<(bytes
         let clusters = status.clusters.iter().filter_map(|status| status.cluster.as_ref());
         let mut named = clusters.filter(|cluster| cluster.name == *wanted);
         return named.next().map(|cluster| (cluster.cluster_id.clone(), 0)).ok_or_else(|| {
-            CliError::new(Code::ClusterNotFound, format!("there is no cluster {wanted:?}"))
+            CliError::new(Code::ClusterNotFound, format!("cluster {wanted:?} not found"))
         });
     }
     let Some(wanted) = &arguments.node else { return Ok((bytes::Bytes::new(), 0)) };
@@ -156,8 +168,8 @@ fn scope(status: &v1::GetStatusResponse, arguments: &ClearArgs) -> Result<(bytes
         Ok(node_id) if node_id != 0 => Ok((bytes::Bytes::new(), node_id)),
         _ => {
             let names: Vec<&str> = status.nodes.iter().map(|node| node.name.as_str()).collect();
-            Err(CliError::usage(format!("there is no coordinator {wanted:?}"))
-                .with_remedy(format!("the fleet has {}", names.join(", "))))
+            Err(CliError::usage(format!("coordinator {wanted:?} not found"))
+                .with_remedy(format!("the coordinators are {}", names.join(", "))))
         }
     }
 }
@@ -216,14 +228,14 @@ mod tests {
             ("disk-full", None, Some("7"), "", Ok(4)),
             ("clock-jumped", None, None, "", Ok(5)),
             // One of a cluster or node is none of the fleet, and the other way round.
-            ("disk-full", None, None, "", Err((5, "\"disk-full\" of the fleet: nothing was"))),
-            ("clock-jumped", None, Some("1"), "", Err((5, "of node 1: nothing was cleared"))),
-            ("head-rolled-back", Some("quay"), None, "", Err((5, "of cluster quay: nothing"))),
+            ("disk-full", None, None, "", Err((5, "the fleet has no finding \"disk-full\""))),
+            ("clock-jumped", None, Some("1"), "", Err((5, "node 1 has no finding"))),
+            ("head-rolled-back", Some("quay"), None, "", Err((5, "cluster quay has no finding"))),
             ("source-unreadable", Some("quay"), None, "", Err((5, "--subject \"conf\""))),
             ("source-unreadable", Some("quay"), None, "x", Err((5, "with subject \"x\""))),
-            ("disk-full", Some("pier"), None, "", Err((5, "there is no cluster \"pier\""))),
-            ("disk-full", None, Some("three"), "", Err((2, "the fleet has one, two"))),
-            ("disk-full", None, Some("0"), "", Err((2, "there is no coordinator \"0\""))),
+            ("disk-full", Some("pier"), None, "", Err((5, "cluster \"pier\" not found"))),
+            ("disk-full", None, Some("three"), "", Err((2, "the coordinators are one, two"))),
+            ("disk-full", None, Some("0"), "", Err((2, "coordinator \"0\" not found"))),
         ] {
             let arguments = ClearArgs {
                 kind: kind.to_owned(),

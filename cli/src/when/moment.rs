@@ -9,8 +9,8 @@ use proto_types::LogTime;
 use super::words::{self, Clock, Day, Written};
 
 /// What is accepted, for messages.
-const EXPECTED: &str = "write 2026-12-24 14:05 (or 24.12.2026 14:05, with an offset or without), a \
-                        date alone, 14:05, yesterday 14:05, or 2h ago";
+const EXPECTED: &str = "use a time such as 2026-12-24 14:05 (optionally with a UTC offset), \
+                        24.12.2026, 14:05, yesterday 14:05 or 2h ago";
 /// The fleet's clocks may be ahead of this machine's, and a table shows their time.
 const AHEAD_MILLIS_MAX: i64 = 60_000;
 
@@ -43,14 +43,14 @@ pub struct Moment {
 /// # Errors
 /// A sentence that says what is wrong with it, and how to write it.
 pub fn read(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<Moment, String> {
-    let wrong = |what: String| format!("{text:?} is not a moment: it {what}; {EXPECTED}");
+    let wrong = |what: String| format!("invalid time {text:?}: {what}; {EXPECTED}");
     let trimmed = text.trim();
     let (first, last, has_clock) = match relative(trimmed, sense, now).map_err(wrong)? {
         Some(time) => (time, time, false),
         None => {
             let written = words::read(trimmed, now).map_err(wrong)?;
             let (first, last) = absolute(&written, sense, now)
-                .map_err(|what| format!("{text:?} is not a moment: it {what}"))?;
+                .map_err(|what| format!("invalid time {text:?}: {what}"))?;
             (first, last, written.clock.is_some())
         }
     };
@@ -70,12 +70,11 @@ pub fn read(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<Moment, String>
     if let Some(place) = refused {
         let here = now.strftime("%Y-%m-%d %H:%M:%S %:z");
         return Err(format!(
-            "{text:?} is not a moment that can be meant: {said} lies in {place}, and here it is {here}"
+            "invalid time {text:?}: {said} is in {place}; the current time is {here}"
         ));
     }
     let millis = u64::try_from(time.as_millisecond());
-    let time =
-        millis.map_err(|_| format!("{text:?} lies before 1970: nothing here is that old"))?;
+    let time = millis.map_err(|_| format!("invalid time {text:?}: it is before 1970"))?;
     Ok(Moment { time: LogTime::from_millis(time), said, has_clock })
 }
 
@@ -93,8 +92,8 @@ fn relative(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<Option<Timestam
         let span = text.trim().parse::<Span>().ok().filter(|span| !span.is_negative());
         span.filter(|_| text.contains(|c: char| c.is_ascii_alphabetic()))
     };
-    let no_length = || "is no length of time".to_owned();
-    let far = |_| "is too far away".to_owned();
+    let no_length = || "the duration is not valid".to_owned();
+    let far = |_| "it is out of range".to_owned();
     if let Some(age) = lower.strip_suffix("ago") {
         let before = now.checked_sub(span(age).ok_or_else(no_length)?).map_err(far)?;
         return Ok(Some(before.timestamp()));
@@ -108,9 +107,8 @@ fn relative(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<Option<Timestam
         (None, Some(length)) if sense == Sense::Deadline => {
             Ok(Some(now.checked_add(length).map_err(far)?.timestamp()))
         }
-        (None, Some(_)) => {
-            Err(format!("is a length of time, as which it needs an end: {text} ago"))
-        }
+        // As in `kubectl logs --since 1h`.
+        (None, Some(length)) => Ok(Some(now.checked_sub(length).map_err(far)?.timestamp())),
         (None, None) => Ok(None),
     }
 }
@@ -160,10 +158,10 @@ fn absolute(
     };
     let is_reached = |date: Date, clock: Clock| is_by(date, clock, now.timestamp());
     let days = |date: Date, days: i32| {
-        date.checked_add(days.days()).map_err(|_| "is too far away".to_owned())
+        date.checked_add(days.days()).map_err(|_| "it is out of range".to_owned())
     };
     let date = match (written.day, written.clock) {
-        (None, None) => return Err(format!("names no day and no time; {EXPECTED}")),
+        (None, None) => return Err(format!("it has no date and no time of day; {EXPECTED}")),
         (Some(Day::Date(date)), _) => date,
         (Some(Day::FromToday(number)), _) => days(today, number)?,
         // The end of what began at a time of day is the next one from there on; else it is today's.
@@ -198,7 +196,7 @@ fn absolute(
     let Some(clock) = written.clock else {
         let start = |date: Date| {
             let start = date.to_zoned(zone.clone()).and_then(|midnight| midnight.start_of_day());
-            start.map(|start| start.timestamp()).map_err(|_| "is too far away".to_owned())
+            start.map(|start| start.timestamp()).map_err(|_| "it is out of range".to_owned())
         };
         return Ok((start(date)?, start(days(date, 1)?)? - 1.millisecond()));
     };
@@ -216,20 +214,20 @@ fn in_zone(time: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
         AmbiguousOffset::Unambiguous { .. } => {}
         AmbiguousOffset::Gap { before, after } => {
             return Err(format!(
-                "never was: the clock was set forward over it, from {before} to {after}; write an \
-                 earlier time, or a later one"
+                "this local time does not exist, because the clocks moved forward from {before} to \
+                 {after}; use an earlier or later time"
             ));
         }
         AmbiguousOffset::Fold { before, after } => {
             return Err(format!(
-                "was there twice, as the clock was set back: write {} for the first time, or {} for \
-                 the second",
+                "this local time occurs twice, because the clocks moved back; use {} for the first \
+                 occurrence or {} for the second",
                 at(before),
                 at(after)
             ));
         }
     }
-    found.unambiguous().map_err(|_| "is too far away".to_owned())
+    found.unambiguous().map_err(|_| "it is out of range".to_owned())
 }
 
 /// The moment in the person's zone, and how far away it is.

@@ -87,6 +87,8 @@ fn moments_are_taken_as_people_write_them() {
         ("Thursday 16:00", "2026-12-17T15:00:00.999Z"),
         ("now", "2026-12-24T14:00:00.250Z"),
         ("2h ago", "2026-12-24T12:00:00.250Z"),
+        ("1h30m", "2026-12-24T12:30:00.250Z"),
+        ("720h0m0s", "2026-11-24T14:00:00.250Z"),
         ("90 Minutes ago", "2026-12-24T12:30:00.250Z"),
         ("1 day, 2 hours ago", "2026-12-23T12:00:00.250Z"),
         ("3 months ago", "2026-09-24T13:00:00.250Z"),
@@ -110,46 +112,45 @@ fn moments_are_taken_as_people_write_them() {
 #[test]
 fn what_is_no_moment_or_could_be_two_is_refused_by_its_name() {
     for (text, said) in [
-        ("", "names no day and no time"),
-        ("soon", "\"soon\", which is not understood"),
-        ("12/24/2026", "ambiguous: in 12/24/2026 some put the day first"),
-        ("12/24/2026", "write 2026-12-24"),
-        ("3/4/2026 14:05", "write 2026-03-04 or 2026-04-03"),
-        ("03-04-2026", "write 2026-03-04 or 2026-04-03"),
+        ("", "no date and no time"),
+        ("soon", "unrecognized word \"soon\""),
+        ("12/24/2026", "in 12/24/2026 is ambiguous"),
+        ("12/24/2026", "use 2026-12-24"),
+        ("3/4/2026 14:05", "use 2026-03-04 or 2026-04-03"),
+        ("03-04-2026", "use 2026-03-04 or 2026-04-03"),
         ("24.12.26", "four digits"),
-        ("24.12. 14:05", "lacks the year"),
-        ("Dec 24 14:05", "lacks the year"),
-        ("2026-12", "lacks the year"),
-        ("2026", "no whole date"),
-        ("31.11.2026", "no such day"),
-        ("2026-13-01 10:00", "no such day"),
-        ("25:00", "no clock shows that"),
-        ("13:05 pm", "one of them is wrong"),
-        ("24 Dec 2026 2", "neither am nor pm"),
+        ("24.12. 14:05", "the year is missing"),
+        ("Dec 24 14:05", "the year is missing"),
+        ("2026-12", "the year is missing"),
+        ("2026", "date is incomplete"),
+        ("31.11.2026", "does not exist"),
+        ("2026-13-01 10:00", "does not exist"),
+        ("25:00", "not a valid time of day"),
+        ("13:05 pm", "cannot be used with am or pm"),
+        ("24 Dec 2026 2", "needs am or pm"),
         ("Mon 24.12.2026", "is a Thursday"),
-        ("2026-12-01 2026-12-02", "of the same kind before"),
-        ("2026-12-01 10:00 EST", "abbreviation EST, which several time zones use"),
+        ("2026-12-01 2026-12-02", "contradicts an earlier part"),
+        ("2026-12-01 10:00 EST", "abbreviation EST is ambiguous"),
         ("2026-12-01 10:00 Mars/Base", "time zone Mars/Base"),
-        ("2026-12-01 10:00 UTC CET", "of the same kind before"),
+        ("2026-12-01 10:00 UTC CET", "contradicts an earlier part"),
         ("2026-12-01 10:00 +0100 UTC", "two time zones"),
-        ("2026-12-01 10:00 (Eastern Standard Time)", "\"Eastern\", which is not understood"),
+        ("2026-12-01 10:00 (Eastern Standard Time)", "unrecognized word \"Eastern\""),
         // No place has such an offset.
-        ("2026-12-23 09:00-17:00", "-17:00, which no time zone is"),
-        ("2026-12-23 09:00-10:30", "-10:30, which no time zone is"),
-        ("2026-12-23 09:00 +15", "+15, which no time zone is"),
-        ("10:00-11:00", "a range of times"),
-        ("ago", "no length of time"),
-        ("-2h ago", "no length of time"),
-        ("2h", "2h ago"),
+        ("2026-12-23 09:00-17:00", "-17:00 is not a valid UTC offset"),
+        ("2026-12-23 09:00-10:30", "-10:30 is not a valid UTC offset"),
+        ("2026-12-23 09:00 +15", "+15 is not a valid UTC offset"),
+        ("10:00-11:00", "not a range"),
+        ("ago", "duration is not valid"),
+        ("-2h ago", "duration is not valid"),
         ("1969-12-31T00:00:00Z", "before 1970"),
         // What is to come holds nothing yet.
-        ("2026-12-24 16:00", "2026-12-24 16:00:00 +01:00 (in 60min) lies in the future"),
-        ("tomorrow", "lies in the future"),
-        ("in 2h", "lies in the future"),
-        ("24.12.2027", "lies in the future"),
+        ("2026-12-24 16:00", "2026-12-24 16:00:00 +01:00 (in 60min) is in the future"),
+        ("tomorrow", "is in the future"),
+        ("in 2h", "is in the future"),
+        ("24.12.2027", "is in the future"),
     ] {
         let refused = found(text, Sense::AsOf, &now()).expect_err(text);
-        assert!(refused.contains("is not a moment") || text.starts_with("1969"), "{refused}");
+        assert!(refused.starts_with("invalid time"), "{refused}");
         assert!(refused.contains(said), "{text}: {refused}");
     }
 }
@@ -213,7 +214,7 @@ fn a_local_time_that_was_skipped_or_came_twice_is_not_guessed() {
     let summer = present("2026-03-29T12:00:00Z", "Europe/Berlin");
     for text in ["2026-03-29 02:30", "02:30", "today 02:30"] {
         let refused = found(text, Sense::AsOf, &summer).unwrap_err();
-        assert!(refused.contains("never was"), "{refused}");
+        assert!(refused.contains("does not exist"), "{refused}");
     }
     let winter = present("2026-10-25T12:00:00Z", "Europe/Berlin");
     let refused = found("02:30", Sense::AsOf, &winter).unwrap_err();

@@ -55,10 +55,10 @@ struct Reader {
 /// Reads the words of a moment. Abbreviations of time zones are known where the present is.
 ///
 /// # Errors
-/// What is not understood, or can mean two things: a sentence about "it", without that word.
+/// What is not understood, or can mean two things: the cause, to follow `invalid time "...": `.
 pub(super) fn read(text: &str, now: &Zoned) -> Result<Written, String> {
     if is_range(text) {
-        return Err("is a range of times, and not one of them".to_owned());
+        return Err("expected a single time, not a range".to_owned());
     }
     let (text, behind) =
         text.strip_suffix(')').and_then(|text| text.rsplit_once('(')).unwrap_or((text, ""));
@@ -130,7 +130,7 @@ fn strptime(format: &str, word: &str) -> Option<BrokenDownTime> {
 
 impl Reader {
     fn take(&mut self, word: &str) -> Result<(), String> {
-        let twice = || format!("has {word:?}, and something of the same kind before");
+        let twice = || format!("{word:?} repeats or contradicts an earlier part");
         let lower = word.to_ascii_lowercase();
         let from_today = match lower.as_str() {
             "at" | "on" => return Ok(()),
@@ -205,7 +205,7 @@ impl Reader {
         }
         if word.contains('/') {
             let zone = TimeZone::get(word);
-            let zone = zone.map_err(|_| format!("names the time zone {word}, which is none"))?;
+            let zone = zone.map_err(|_| format!("unknown time zone {word}"))?;
             return set(&mut self.written.zone, zone, twice);
         }
         if offset.is_empty() || ((2..=5).contains(&word.len()) && word == upper) {
@@ -216,34 +216,38 @@ impl Reader {
 
     fn finish(mut self, now: &Zoned) -> Result<Written, String> {
         if let Some(number) = self.hour {
-            return Err(format!("has the number {number}, and neither am nor pm behind it"));
+            return Err(format!("the hour {number} needs am or pm"));
         }
         match (self.year, self.month, self.day) {
             (None, None, None) => {}
             (Some(year), Some(month), Some(day)) => {
-                let date = Date::new(year, month, day).map_err(|_| "names no day".to_owned())?;
+                let date = Date::new(year, month, day)
+                    .map_err(|_| "that date does not exist".to_owned())?;
                 if self.written.day.replace(Day::Date(date)).is_some() {
-                    return Err("names two days".to_owned());
+                    return Err("it has two dates".to_owned());
                 }
             }
-            (None, Some(_), Some(_)) => return Err("lacks the year".to_owned()),
-            _ => return Err("is no whole date".to_owned()),
+            (None, Some(_), Some(_)) => return Err("the year is missing".to_owned()),
+            _ => return Err("the date is incomplete".to_owned()),
         }
         if let Some(weekday) = self.weekday {
             match self.written.day {
                 None => self.written.day = Some(Day::Weekday(weekday)),
                 Some(Day::Date(date)) if date.weekday() == weekday => {}
                 Some(Day::Date(date)) => {
-                    return Err(format!("is wrong: {date} is a {:?}", date.weekday()));
+                    return Err(format!(
+                        "the weekday does not match: {date} is a {:?}",
+                        date.weekday()
+                    ));
                 }
-                Some(_) => return Err("names two days".to_owned()),
+                Some(_) => return Err("it has two dates".to_owned()),
             }
         }
         if let Some(is_pm) = self.is_pm {
-            let clock = self.written.clock.as_mut().ok_or("has no time before am or pm")?;
+            let clock = self.written.clock.as_mut().ok_or("am or pm needs a time before it")?;
             let hour = clock.time.hour();
             if !(1..=12).contains(&hour) {
-                return Err(format!("has the hour {hour} and am or pm: one of them is wrong"));
+                return Err(format!("the hour {hour} cannot be used with am or pm"));
             }
             let hour = hour % 12 + if is_pm { 12 } else { 0 };
             clock.time = clock.time.with().hour(hour).build().map_err(|e| e.to_string())?;
@@ -251,7 +255,7 @@ impl Reader {
         let is_utc = |name: &String| UTC_NAMES.contains(&name.as_str());
         if self.abbreviation.as_ref().is_some_and(is_utc) {
             if self.offset.is_some_and(|offset| offset != Offset::UTC) {
-                return Err("names two time zones".to_owned());
+                return Err("it has two time zones".to_owned());
             }
             self.offset = Some(Offset::UTC);
         }
@@ -265,8 +269,8 @@ impl Reader {
             let zone = self.written.zone.as_ref().unwrap_or_else(|| now.time_zone());
             let offset = offset_of(&name, zone, year).ok_or_else(|| {
                 format!(
-                    "has the abbreviation {name}, which several time zones use: write an offset, as \
-                     +01:00, or a name, as Europe/Berlin"
+                    "the time zone abbreviation {name} is ambiguous; use an offset such as +01:00 or a \
+                     name such as Europe/Berlin"
                 )
             })?;
             self.written.zone = Some(offset.to_time_zone());
@@ -289,11 +293,11 @@ fn set<T>(place: &mut Option<T>, value: T, twice: impl Fn() -> String) -> Result
 }
 
 fn unknown(word: &str) -> String {
-    format!("has {word:?}, which is not understood")
+    format!("unrecognized word {word:?}")
 }
 
 fn no_day(word: &str) -> String {
-    format!("has {word}, and there is no such day")
+    format!("the date {word} does not exist")
 }
 
 /// `24.`, `24th`
@@ -307,7 +311,7 @@ fn clock(text: &str, word: &str) -> Result<Clock, String> {
     let text = text.replace(',', ".");
     let formats = ["%H:%M", "%H:%M:%S", "%H:%M:%S%.f"];
     let time = formats.iter().find_map(|format| strptime(format, &text)?.to_time().ok());
-    let time = time.ok_or_else(|| format!("has {word}, and no clock shows that"))?;
+    let time = time.ok_or_else(|| format!("{word} is not a valid time of day"))?;
     Ok(Clock { time, is_exact: text.contains('.') })
 }
 
@@ -331,13 +335,13 @@ fn date(word: &str) -> Result<Date, String> {
                 [one, other].iter().flatten().map(ToString::to_string).collect();
             dates.dedup();
             return Err(format!(
-                "is ambiguous: in {word} some put the day first and others the month; write {}",
-                if dates.is_empty() { "as 2026-12-24".to_owned() } else { dates.join(" or ") }
+                "the order of day and month in {word} is ambiguous; use {}",
+                if dates.is_empty() { "YYYY-MM-DD".to_owned() } else { dates.join(" or ") }
             ));
         }
-        Some([_, _, _]) => return Err(format!("has {word}: write the year with four digits")),
+        Some([_, _, _]) => return Err(format!("the year in {word} needs four digits")),
         _ if parts.last() == Some(&"") || parts.len() == 2 => {
-            return Err(format!("has {word}, which lacks the year"));
+            return Err(format!("the year is missing in {word}"));
         }
         _ => return Err(unknown(word)),
     }
@@ -361,7 +365,9 @@ fn read_offset(text: &str, word: &str) -> Result<Offset, String> {
     };
     match is_there {
         true => Ok(offset),
-        false => Err(format!("has {word}, which no time zone is; of a range write one time")),
+        false => Err(format!(
+            "{word} is not a valid UTC offset; if you meant a range, pass a single time"
+        )),
     }
 }
 

@@ -43,7 +43,7 @@ fn config_errors_name_file_line_key_and_remedy() {
         (operator("[tls]\n"), &["operator.toml", "missing field", "add the key"]),
         (
             operator(&OPERATOR.replace("[\"127.0.0.1:1\"]", "[]")),
-            &["operator.toml", "coordinators is empty", "list host:port"],
+            &["operator.toml", "coordinators is empty", "list the HOST:PORT"],
         ),
         (
             operator(&OPERATOR.replace("[\"127.0.0.1:1\"]", "7")),

@@ -20,11 +20,9 @@ fn root() -> PathBuf {
 fn explain_needs_no_fleet_and_says_what_helps() {
     let ran = run(["explain", "source-unreadable"]);
     assert_eq!((ran.code, &*ran.stderr), (0, ""));
-    for said in [
-        "source-unreadable: a finding, critical\n",
-        "skipped.txt",
-        "journalctl -u strongroom-agent",
-    ] {
+    for said in
+        ["source-unreadable (finding): critical\n", "skipped.txt", "journalctl -u strongroom-agent"]
+    {
         assert!(ran.stdout.contains(said), "{said}: {}", ran.stdout);
     }
     let ran = run(["explain", "error[TIME_FROZEN]:"]);
@@ -140,54 +138,59 @@ fn findings_are_made_of_their_entries() {
 
 #[test]
 fn findings_page_is_made_of_the_tables() {
-    let path = root().join("docs/findings.md");
-    let made = page();
+    check_generated_page("docs/findings.md", &page());
+}
+
+/// Checks that a page has the generated text, or writes it if `STRONGROOM_WRITE_PAGES` is set.
+pub(crate) fn check_generated_page(name: &str, generated: &str) {
+    let path = root().join(name);
     if std::env::var_os(WRITE).is_some() {
-        std::fs::write(&path, made).expect("the page can be written");
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("it can be created");
+        std::fs::write(&path, generated).expect("the page can be written");
         return;
     }
     let page = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        page == made,
-        "docs/findings.md is not what the tables say: run this test with {WRITE}=1"
-    );
+    assert!(page == generated, "{name} is out of date: run this test with {WRITE}=1");
 }
 
 fn page() -> String {
     let mut page = String::from(
         "# Findings and error codes
 
-<!-- Made by the test findings_page_is_made_of_the_tables of what the programs say. -->
+<!-- Generated from the source. To update it, run: STRONGROOM_WRITE_PAGES=1 cargo test -p strongroom --test it findings_page -->
 
-A *finding* is something that people have to know of a fleet. `strongroom finding list` prints those
-that stand, with what helps in this very case. `strongroom explain KIND` says on a terminal what is
-here, without a fleet.
+A *finding* is a problem or condition in the fleet that needs your attention. `strongroom finding list`
+shows the active findings with advice for each. `strongroom explain KIND` prints an entry of this page,
+and works offline.
 
-- **By severity**: [critical](#critical), [warning](#warning), [info](#info)
-- **[Error codes](#error-codes)** of the command line, the logs and gRPC
+- **Findings by severity**: [critical](#critical), [warning](#warning), [info](#info)
+- **[Error codes](#error-codes)** used by the CLI, the logs and the gRPC API
 
-Most findings end by themselves, with their cause. Where somebody has to clear one, `finding list`
-shows whose it is and its subject:
+Most findings clear automatically when their cause is fixed. To clear one manually, pass the cluster
+or node and the subject that `finding list` shows:
 
 ```
 strongroom finding clear --kind source-emptied --cluster harbour --subject vault
 ```
 
-What is said here of logs and directories is found so, as `deploy` installs it:
+The entries refer to logs and directories. With the units and manifests in `deploy`, they are here:
 
 ",
     );
-    page.push_str("| of | log | directory |\n| --- | --- | --- |\n");
-    for (who, teller) in [("a coordinator", Teller::Coordinator), ("an agent", Teller::Agent)] {
+    page.push_str("| Component | Log | Directory |\n| --- | --- | --- |\n");
+    for (who, teller) in [("Coordinator", Teller::Coordinator), ("Agent", Teller::Agent)] {
         let logs = teller.logs().iter().map(|log| format!("`{log}`")).collect::<Vec<_>>();
         let (key, directory) = teller.directory();
-        let _ =
-            writeln!(page, "| {who} | {} | `{key}`: `{directory}` |", logs.join(", in a cluster "));
+        let _ = writeln!(
+            page,
+            "| {who} | {} | `{key}`: `{directory}` |",
+            logs.join(", or in Kubernetes ")
+        );
     }
     for (severity, what) in [
         (Severity::Critical, "A restore would fail, or data is at risk."),
-        (Severity::Warning, "There is something to do soon."),
-        (Severity::Info, "Good to know."),
+        (Severity::Warning, "Action is needed soon."),
+        (Severity::Info, "For your information."),
     ] {
         let name = severity.as_str();
         let _ = write!(page, "\n## {}{}\n\n{what}\n", name[..1].to_uppercase(), &name[1..]);
@@ -199,10 +202,10 @@ What is said here of logs and directories is found so, as `deploy` installs it:
         "
 ## Error codes
 
-An error is `error[CODE]: sentence`. The sentence knows more than this table. The exit code of the
-command line follows from the code.
+Errors are printed as `error[CODE]: message`. The message has the details of the specific failure, and
+the error code determines the exit code.
 
-| code | exit | what it means | what helps |
+| Error code | Exit code | Meaning | Fix |
 | --- | --- | --- | --- |
 ",
     );
@@ -223,13 +226,15 @@ fn section(kind: &FindingKind) -> String {
     } else {
         text.push('\n');
     }
-    let _ = writeln!(text, "{}", wrapped(&format!("- **What helps**: {}", linked(kind.remedy))));
+    let _ = writeln!(text, "{}", wrapped(&format!("- **Fix**: {}", linked(kind.remedy))));
     match kind.end {
         FindingEnd::ByItself => {}
-        FindingEnd::ByPerson => text.push_str("- **Ends** when somebody clears it\n"),
+        FindingEnd::ByPerson => {
+            text.push_str("- **Clears**: only with `strongroom finding clear`\n")
+        }
         FindingEnd::Either => {
             text.push_str(
-                "- **Ends** with its cause, or when somebody clears it: then it is meant so\n",
+                "- **Clears**: automatically, or with `strongroom finding clear` if the condition is intended\n",
             );
         }
     }
@@ -241,7 +246,10 @@ fn linked(text: &str) -> String {
     let link = |word: &str| {
         let path = word.trim_end_matches([',', ';', '.']);
         let rest = &word[path.len()..];
-        match path.strip_prefix("docs/").filter(|path| path.ends_with(".md")) {
+        match path
+            .strip_prefix("docs/")
+            .filter(|path| path.ends_with(".md") || path.contains(".md#"))
+        {
             Some(path) => format!("[{path}]({path}){rest}"),
             None => word.to_owned(),
         }

@@ -74,7 +74,11 @@ fn key_init_without_a_directory_shows_the_shares_once() {
 
     let again = run_in(directory.path(), arguments);
     assert_eq!(again.code, 4, "{}", again.stderr);
-    assert!(again.stderr.contains("recovery.pub exists and is not replaced"), "{}", again.stderr);
+    assert!(
+        again.stderr.contains("recovery.pub already exists and was not overwritten"),
+        "{}",
+        again.stderr
+    );
     assert_eq!(again.stdout, "");
 
     let many = tempfile::tempdir().unwrap();

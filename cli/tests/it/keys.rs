@@ -32,7 +32,10 @@ fn key_init_makes_a_whole_private_key_once_and_only_where_asked() {
     let again = run_in(directory.path(), ["--output", "json"].iter().chain(&init));
     assert_eq!(again.code, 4);
     assert_eq!(again.error()["code"], "ALREADY_EXISTS");
-    assert_eq!(again.error()["message"], "keys/share-1-of-5.txt exists and is not replaced");
+    assert_eq!(
+        again.error()["message"],
+        "keys/share-1-of-5.txt already exists and was not overwritten"
+    );
     assert_eq!(std::fs::read(&key).unwrap(), text);
 }
 
@@ -81,11 +84,11 @@ fn a_signing_key_is_taken_as_digits_or_file_and_nothing_else() {
         |key: &str| run_in(directory.path(), ["cluster", "register", "a", "--signing-key", key]);
     for (key, code, said) in [
         ("12ab", 2, "neither 64 hexadecimal digits nor a file"),
-        ("garbage", 7, "garbage is some other text, not a signing key"),
-        ("keys/recovery.key", 7, "is a whole recovery key, not a signing key"),
+        ("garbage", 7, "garbage is an unrecognized text file, not a signing key"),
+        ("keys/recovery.key", 7, "is a private recovery key, not a signing key"),
         // A good key gets as far as the operator's config, which is missing here.
-        ("agent/signing.key", 2, "it is not known where operator.toml is"),
-        (&"ab".repeat(32), 2, "it is not known where operator.toml is"),
+        ("agent/signing.key", 2, "cannot locate operator.toml"),
+        (&"ab".repeat(32), 2, "cannot locate operator.toml"),
     ] {
         let ran = register(key);
         assert_eq!(ran.code, code, "{key}: {}", ran.stderr);

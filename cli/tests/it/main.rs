@@ -6,6 +6,7 @@ mod explain;
 mod input_limits;
 mod key_init;
 mod keys;
+mod reference;
 mod shape;
 mod shares;
 mod terminal;

@@ -5,23 +5,27 @@ use std::process::Stdio;
 use crate::{run, strongroom};
 
 #[test]
-fn help_names_every_verb_and_all_exit_codes() {
+fn help_fits_one_screen_and_names_every_command() {
     let help = run(["--help"]);
     assert_eq!((help.code, help.stderr.as_str()), (0, ""));
-    for word in ["coordinator", "agent", "key", "cluster", "status", "backup", "restore"]
-        .into_iter()
-        .chain(["finding", "explain", "node", "dev"])
-    {
-        assert!(help.stdout.contains(&format!("\n  {word} ")), "{word}: {}", help.stdout);
+    assert_eq!(run(["-h"]).stdout, help.stdout);
+    let lines: Vec<&str> = help.stdout.lines().collect();
+    assert!(lines.len() <= 40 && lines.iter().all(|line| line.len() <= 80), "{}", help.stdout);
+    let names = lines.iter().flat_map(|line| line.split("  ")).flat_map(|cell| cell.split(", "));
+    let names: Vec<&str> =
+        names.map(|name| name.trim().trim_end_matches(" (alias: user)")).collect();
+    for command in <cli::args::Cli as clap::CommandFactory>::command().get_subcommands() {
+        assert!(command.is_hide_set() || names.contains(&command.get_name()), "{command}");
     }
-    for line in ["  0  done", "  7  wrong or missing key", "  9  out of resources"] {
-        assert!(help.stdout.contains(line), "{line}: {}", help.stdout);
-    }
-    assert_eq!(run(["--version"]).stdout, format!("strongroom {}\n", env!("CARGO_PKG_VERSION")));
+    let exit_codes = run(["explain", "exit-codes"]).stdout;
+    assert!(exit_codes.contains("\n  7  wrong or missing key\n"), "{exit_codes}");
+    let version = format!("strongroom {}", env!("CARGO_PKG_VERSION"));
+    assert!(run(["--version"]).stdout.starts_with(&version));
     for words in [
         &["restore", "--help"][..],
         &["backup", "now", "--help"],
         &["dev", "--help"],
+        &["user", "list", "--help"],
         &["backup", "show", "--help"],
         &["finding", "clear", "--help"],
         &["coordinator", "run", "--help"],
@@ -31,32 +35,27 @@ fn help_names_every_verb_and_all_exit_codes() {
 }
 
 #[test]
-fn every_verb_has_its_row_in_the_reference() {
-    fn walk(command: &clap::Command, before: &str, found: &mut Vec<String>) {
-        for verb in command.get_subcommands().filter(|verb| !verb.is_hide_set()) {
-            let name = format!("{before}{}", verb.get_name());
-            // A group is explained by its verbs.
-            if verb.has_subcommands() {
-                walk(verb, &format!("{name} "), found);
-            } else {
-                found.push(name);
-            }
-        }
+fn yaml_output_has_the_data_of_json_output() {
+    for words in [&["version"][..], &["explain"], &["explain", "nonsense"], &["frobnicate"]] {
+        let [json, yaml] = ["-ojson", "-oyaml"].map(|format| run([words, &[format]].concat()));
+        assert_eq!(json.code, yaml.code);
+        let (json, yaml) = (json.stdout + &json.stderr, yaml.stdout + &yaml.stderr);
+        assert!(!yaml.starts_with('{'), "{yaml}");
+        let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+        assert_eq!(serde_saphyr::from_str::<serde_json::Value>(&yaml).unwrap(), json, "{words:?}");
     }
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
-    let page = std::fs::read_to_string(page).unwrap();
-    let mut verbs = Vec::new();
-    walk(&<cli::args::Cli as clap::CommandFactory>::command(), "", &mut verbs);
-    assert!(verbs.len() > 60, "{verbs:?}");
-    let missing: Vec<_> =
-        verbs.iter().filter(|verb| !page.contains(&format!("\n| `{verb}` | "))).collect();
-    assert!(missing.is_empty(), "{missing:?}");
+}
+
+#[test]
+fn usage_errors_keep_their_line_breaks() {
+    let error = run(["status", "--wiat"]).stderr;
+    assert!(error.contains("\n  tip: ") && error.contains("\nUsage: strongroom status"), "{error}");
 }
 
 #[test]
 fn usage_errors_end_with_2_and_one_sentence() {
     for (words, said) in [
-        (&[][..], "a verb is missing"),
+        (&[][..], "a command is required"),
         (&["frobnicate"], "unrecognized subcommand 'frobnicate'"),
         (&["status", "--loud"], "unexpected argument '--loud' found"),
         (&["key", "attest"], "the following required arguments were not provided: --recovery-pub"),
@@ -69,7 +68,7 @@ fn usage_errors_end_with_2_and_one_sentence() {
         (&["finding", "clear"], "the following required arguments were not provided: --kind"),
         (&["finding", "clear", "--kind", "a", "--cluster", "b", "--node", "1"], "cannot be used"),
         (&["dev", "--once"], "the following required arguments were not provided"),
-        (&["--log-level", "a=b=c", "status"], "is no filter"),
+        (&["--log-level", "a=b=c", "status"], "invalid --log-level"),
     ] {
         let ran = run(words);
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
@@ -82,7 +81,13 @@ fn usage_errors_end_with_2_and_one_sentence() {
 
 #[test]
 fn usage_errors_are_json_where_json_was_asked_for() {
-    for words in [&["--output", "json", "frobnicate"][..], &["frobnicate", "--output=json"]] {
+    for words in [
+        &["--output", "json", "frobnicate"][..],
+        &["frobnicate", "--output=json"],
+        &["frobnicate", "-o", "json"],
+        &["frobnicate", "-ojson"],
+        &["frobnicate", "-o=json"],
+    ] {
         let ran = run(words);
         assert_eq!(ran.code, 2);
         assert_eq!(ran.error()["code"], "INVALID_ARGUMENT", "{words:?}");
@@ -121,4 +126,5 @@ fn help_and_version_are_verbs_too() {
     let version: serde_json::Value =
         serde_json::from_str(&run(["version", "--output", "json"]).stdout).unwrap();
     assert_eq!(version["version"], env!("CARGO_PKG_VERSION"));
+    assert!(version.get("commit").is_some(), "{version}");
 }

@@ -267,7 +267,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             vec!["whole"],
             7,
             "WRONG_KEY",
-            vec!["whole is a whole recovery key, not a share".into()],
+            vec!["whole is a private recovery key, not a recovery key share".into()],
         ),
         (
             "right checksums, another key",
@@ -457,7 +457,7 @@ fn key_verify_opens_an_export_or_a_key_bundle_and_writes_nothing() {
             "INVALID_ARGUMENT",
             "not a key bundle",
         ),
-        (&others, &["--file", "share-1"], "INVALID_ARGUMENT", "not an exported point"),
+        (&others, &["--file", "share-1"], "INVALID_ARGUMENT", "not an exported backup"),
         (&others, &["--file", "point.srx"], "WRONG_KEY", "encrypted with recovery key"),
         (&others, &["--file", "absent"], "LOCAL_IO", "absent"),
     ] {

@@ -13,6 +13,7 @@ struct Terminal {
 
 impl Terminal {
     fn start(command: &mut Command) -> Self {
+        command.env("NO_COLOR", "1");
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         Self { child, seen: String::new() }
     }
@@ -126,17 +127,47 @@ fn tables_and_help_fit_the_terminal_and_are_whole_lines_in_a_pipe() {
     for words in ["explain", "restore --help"] {
         let line = format!("stty cols 72; '{}' {words}", env!("CARGO_BIN_EXE_strongroom"));
         let mut script = Command::new("script");
-        script.args(["-qec", &line, "/dev/null"]).env_clear().stdin(Stdio::null());
+        script
+            .args(["-qec", &line, "/dev/null"])
+            .env_clear()
+            .env("NO_COLOR", "1")
+            .stdin(Stdio::null());
         let shown = String::from_utf8(script.env("PATH", "/usr/bin:/bin").output().unwrap().stdout)
             .unwrap();
         let piped = crate::run(words.split(' ')).stdout;
         let widest = |text: &str| text.lines().map(|line| line.chars().count()).max().unwrap();
         assert!(widest(&piped) > 100, "{piped}");
-        // But for the usage, which is a command.
-        let rest: Vec<&str> = shown.lines().filter(|line| !line.starts_with("Usage")).collect();
+        // The usage and the examples are commands, which are never wrapped.
+        let lines = shown.lines().take_while(|line| *line != "Examples:");
+        let rest: Vec<&str> = lines.filter(|line| !line.starts_with("Usage")).collect();
+        let mut examples = piped.lines().skip_while(|line| *line != "Examples:");
+        assert!(examples.all(|line| shown.contains(line)), "{shown}");
         assert!(widest(&rest.join("\n")) <= 72, "{shown}");
         let there: std::collections::BTreeSet<&str> = shown.split_whitespace().collect();
         let lost: Vec<_> = piped.split_whitespace().filter(|word| !there.contains(word)).collect();
         assert!(lost.is_empty(), "{lost:?}: {shown}");
     }
+}
+
+#[test]
+fn color_is_used_only_on_a_terminal_that_allows_it() {
+    let shown = |setting: &str, words: &str| {
+        let line = format!("{setting} '{}' {words}", env!("CARGO_BIN_EXE_strongroom"));
+        let mut script = Command::new("script");
+        script.args(["-qec", &line, "/dev/null"]).env_clear().env("PATH", "/usr/bin:/bin");
+        String::from_utf8(script.stdin(Stdio::null()).output().unwrap().stdout).unwrap()
+    };
+    for (words, colored) in
+        [("--help", "Usage:"), ("explain", "critical"), ("explain nonsense", "help:")]
+    {
+        let text = shown("TERM=xterm", words);
+        assert!(text.contains(&format!("m{colored}\u{1b}[0m")), "{text:?}");
+        let piped = crate::run(words.split(' '));
+        for text in
+            [shown("NO_COLOR=1", words), shown("TERM=dumb", words), piped.stdout + &piped.stderr]
+        {
+            assert!(text.contains(colored) && !text.contains('\u{1b}'), "{text:?}");
+        }
+    }
+    assert!(!shown("TERM=xterm", "explain -o yaml").contains('\u{1b}'));
 }

@@ -24,7 +24,7 @@ fn restore_selects_one_point_in_one_way() {
     for (words, said) in [
         (&[][..], "no backup is selected"),
         (&["--at", "14:05"], "no backup is selected"),
-        (&["--cluster", "a", "--at", "tomorrow"], "is not a moment"),
+        (&["--cluster", "a", "--at", "tomorrow"], "invalid time"),
         (&["--cluster", "a", "--at", "now", "--point", "1"], "cannot be used with"),
         (&["--cluster", "a", "--from", "file"], "cannot be used with"),
         (&["--point", "7"], "the cluster name is missing"),
@@ -71,7 +71,7 @@ fn empty_variables_are_none() {
         ["KUBECONFIG", "STRONGROOM_SOCKET", "STRONGROOM_OUTPUT", "STRONGROOM_OPERATOR_DIR", "HOME"];
     for (words, expected) in [
         (&["restore", "--cluster", "harbour", "--to-kubernetes"][..], "the key is missing"),
-        (&["status"], "it is not known where operator.toml is"),
+        (&["status"], "cannot locate operator.toml"),
     ] {
         let mut command = strongroom();
         command.envs(VARIABLES.map(|name| (name, "")));
@@ -94,7 +94,7 @@ fn a_file_that_is_no_export_is_refused() {
         let ran = run_in(directory.path(), words);
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
         assert!(
-            ran.stderr.contains("file is some other text, not an exported point"),
+            ran.stderr.contains("file is an unrecognized text file, not an exported backup"),
             "{words:?}: {}",
             ran.stderr
         );
@@ -112,8 +112,8 @@ fn dev_does_not_take_over_a_directory_or_touch_a_target() {
     std::fs::write(at("mine/thesis"), "precious").unwrap();
     for (out, data, code, said) in [
         ("mine", "state", 8, "is not an empty directory"),
-        ("out", "mine", 4, "holds thesis and no trial fleet"),
-        ("source/out", "state", 2, "lies inside the source"),
+        ("out", "mine", 4, "contains thesis and is not a demo directory"),
+        ("source/out", "state", 2, "is inside --source"),
     ] {
         let ran = run_in(
             directory.path(),
@@ -132,7 +132,7 @@ fn findings_are_the_fleets_and_need_an_operator() {
     for words in [&["finding", "list"][..], &["finding", "clear", "--kind", "disk-full"]] {
         let ran = run_in(directory.path(), ["--operator-dir", "nowhere"].iter().chain(words));
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
-        assert!(ran.stderr.contains("there is no nowhere/operator.toml"), "{}", ran.stderr);
+        assert!(ran.stderr.contains("nowhere/operator.toml not found"), "{}", ran.stderr);
     }
 }
 
@@ -141,7 +141,7 @@ fn settings_come_from_the_environment_too() {
     let ran =
         strongroom().env("STRONGROOM_OPERATOR_DIR", "/nowhere").arg("status").output().unwrap();
     let text = String::from_utf8(ran.stderr).unwrap();
-    assert!(text.contains("there is no /nowhere/operator.toml"), "{text}");
+    assert!(text.contains("/nowhere/operator.toml not found"), "{text}");
 }
 
 #[test]
@@ -173,10 +173,10 @@ fn every_option_that_takes_a_moment_says_which_it_understood() {
         assert!(said.starts_with(&format!("{option} is 2020-12-24 {day} +01:00 (")), "{said}");
         let refused = run(words, "12/24/2020");
         assert!(refused.starts_with("error[INVALID_ARGUMENT]: "), "{refused}");
-        let named = format!("{option}: \"12/24/2020\" is not a moment: it is ambiguous");
+        let named = format!("{option}: invalid time \"12/24/2020\": the order of day and month");
         assert!(refused.contains(&named), "{refused}");
     }
     let hold = ["backup", "hold", "a@1", "--until"];
     assert!(run(&hold, "2035-06-30").starts_with("--until is 2035-06-30 23:59:59 +02:00 (in "));
-    assert!(run(&hold, "2020-06-30").contains("lies in the past"));
+    assert!(run(&hold, "2020-06-30").contains("is in the past"));
 }

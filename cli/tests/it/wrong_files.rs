@@ -17,13 +17,13 @@ fn files(directory: &Path) -> Vec<(&'static str, &'static str)> {
     write("fleet.snap", &zstd::encode_all(&b"meta.json\0\0\0"[..], 0).unwrap());
     write("agent.toml", b"cluster = \"harbour\"\ncoordinators = []\n");
     vec![
-        ("a/kek.key", "a KEK"),
+        ("a/kek.key", "a cluster key"),
         ("a/signing.key", "a signing key"),
         ("k/recovery.pub", "a public recovery key"),
-        ("point.srx", "an exported point"),
-        ("vault.snap", "a snapshot of Vault or Consul"),
-        ("fleet.snap", "a snapshot of the coordinators"),
-        ("agent.toml", "an agent's config"),
+        ("point.srx", "an exported backup"),
+        ("vault.snap", "a Vault or Consul snapshot"),
+        ("fleet.snap", "a coordinator snapshot"),
+        ("agent.toml", "an agent config"),
     ]
 }
 
@@ -32,20 +32,20 @@ fn a_file_in_the_place_of_another_is_called_what_it_is() {
     let directory = tempfile::tempdir().unwrap();
     let files = files(directory.path());
     for (words, wanted, code) in [
-        ("restore --from point.srx --to out --kek", "a KEK", "WRONG_KEY"),
-        ("backup show --from point.srx --recovery-key", "a whole recovery key", "WRONG_KEY"),
-        ("backup verify --from point.srx --share", "a share of a recovery key", "WRONG_KEY"),
+        ("restore --from point.srx --to out --kek", "a cluster key", "WRONG_KEY"),
+        ("backup show --from point.srx --recovery-key", "a private recovery key", "WRONG_KEY"),
+        ("backup verify --from point.srx --share", "a recovery key share", "WRONG_KEY"),
         ("cluster register harbour --signing-key", "a signing key", "WRONG_KEY"),
-        ("restore --to out --kek a/kek.key --from", "an exported point", "INVALID_ARGUMENT"),
+        ("restore --to out --kek a/kek.key --from", "an exported backup", "INVALID_ARGUMENT"),
         (
             "key verify --recovery-key k/recovery.key --file",
-            "an exported point",
+            "an exported backup",
             "INVALID_ARGUMENT",
         ),
-        ("snapshot inspect", "a snapshot of the coordinators", "INVALID_ARGUMENT"),
+        ("snapshot inspect", "a coordinator snapshot", "INVALID_ARGUMENT"),
         ("audit verify", "an exported audit log", "INVALID_"),
-        ("backup now --config", "an agent's config", "INVALID_CONFIG"),
-        ("coordinator run --config", "a coordinator's config", "INVALID_CONFIG"),
+        ("backup now --config", "an agent config", "INVALID_CONFIG"),
+        ("coordinator run --config", "a coordinator config", "INVALID_CONFIG"),
         ("cluster enroll --file", "a list of clusters", "INVALID_"),
         ("source discover --kubeconfig", "a kubeconfig", "INVALID_CONFIG"),
     ] {
@@ -60,7 +60,7 @@ fn a_file_in_the_place_of_another_is_called_what_it_is() {
         }
     }
     let ran = run_in(directory.path(), "backup show --from point.srx --share a/kek.key".split(' '));
-    assert!(ran.stderr.ends_with("; this file goes with --kek\n"), "{}", ran.stderr);
+    assert!(ran.stderr.ends_with("; this file belongs with --kek\n"), "{}", ran.stderr);
 }
 
 #[test]

@@ -207,8 +207,11 @@ impl Reader {
     fn seconds(&mut self, node: &Node) -> Option<u64> {
         let text = self.text(node, "within")?;
         // Elsewhere `6m` is half a year. To take it for minutes would lose nearly all.
-        let letters = text.split(|c: char| !c.is_alphabetic());
-        let is_unclear = { letters }.any(|unit| unit.eq_ignore_ascii_case("m"));
+        // After hours or before seconds, as in Go's `720h0m0s`, it can only mean minutes.
+        let units = text.split(|c: char| !c.is_alphabetic()).filter(|unit| !unit.is_empty());
+        let units: Vec<&str> = units.collect();
+        let is_minutes = units.windows(2).any(|pair| matches!(pair, ["h", "m"] | ["m", "s"]));
+        let is_unclear = !is_minutes && units.iter().any(|unit| unit.eq_ignore_ascii_case("m"));
         let span = text.to_lowercase().parse::<Span>().ok().filter(|_| !is_unclear);
         let length = span.and_then(|s| s.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
         let seconds = length.filter(|length| length.subsec_nanos() == 0);

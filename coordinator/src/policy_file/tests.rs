@@ -131,6 +131,7 @@ fn what_is_wrong_is_refused_with_its_line() {
         (keep("{daily: 14d}"), "line 5: daily must be an integer"),
         (keep("{within: 7}"), "line 5: \"7\" is not a valid duration"),
         (keep("{within: 6m}"), "line 5: \"6m\" is not a valid duration"),
+        (keep("{within: 1d6m}"), "is not a valid duration"),
         (keep("{within: 1y}"), "months and years as days"),
         (keep("{within: -1d}"), "is not a valid duration"),
         (test("{cluster: a}"), "line 7: a test needs"),

@@ -46,7 +46,7 @@ pub struct ChangeArgs {
     /// ID or name of the coordinator
     pub node: String,
     /// Seconds to wait for the change to finish. With 0, the change is only started
-    #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = crate::when::seconds)]
     pub wait: u64,
 }
 

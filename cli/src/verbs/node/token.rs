@@ -24,7 +24,7 @@ pub struct TokenArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = reachable)]
     pub address: String,
     /// Lifetime of the token in seconds, at most one day
-    #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = crate::when::seconds)]
     pub ttl: u64,
 }
 

@@ -1,0 +1,72 @@
+//! Wraps text between words. A word or a `code span` that is too long overflows, so that it can still be copied.
+
+/// A line that names one of these outside backticks may be a command to copy.
+const PROGRAMS: [&str; 5] = ["strongroom", "kubectl", "systemctl", "helm", "curl"];
+
+/// Wraps the lines of `text` that are prose. Tables, indented data and commands stay as they are.
+pub(super) fn prose(text: &str, columns: usize) -> String {
+    let wrap = |line: &str| {
+        let sentence = line.strip_prefix("  help: ").unwrap_or(line);
+        let is_prose = sentence.starts_with(|c: char| c.is_alphanumeric() || c == '`')
+            && !sentence.contains("  ")
+            && !words(sentence).any(|word| PROGRAMS.contains(&word));
+        let label = &line[..line.len() - sentence.len()];
+        if is_prose {
+            hanging(label, sentence, label.len().max(2), columns)
+        } else {
+            line.to_owned()
+        }
+    };
+    text.split('\n').map(wrap).collect::<Vec<_>>().join("\n")
+}
+
+/// Returns `label` and `text`, with every further line indented by `indent` spaces.
+pub(super) fn hanging(label: &str, text: &str, indent: usize, columns: usize) -> String {
+    let mut wrapped = label.to_owned();
+    let mut used = label.chars().count();
+    for (line_number, line) in text.split('\n').enumerate() {
+        for (word_number, word) in words(line).enumerate() {
+            let length = word.chars().count();
+            if word_number > 0 && (word.is_empty() || used + 1 + length <= columns) {
+                wrapped.push(' ');
+                used += 1;
+            } else if word_number > 0 || line_number > 0 {
+                wrapped.push('\n');
+                wrapped.push_str(&" ".repeat(indent));
+                used = indent;
+            }
+            wrapped.push_str(word);
+            used += length;
+        }
+    }
+    wrapped
+}
+
+/// Splits at spaces outside backticks.
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    let mut in_code = false;
+    line.split(move |c: char| {
+        in_code ^= c == '`';
+        c == ' ' && !in_code
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::prose;
+
+    #[test]
+    fn prose_wraps_between_words() {
+        assert_eq!(prose("by the agent's clock\n", 16), "by the agent's\n  clock\n");
+        assert_eq!(
+            prose("  help: run `strongroom node scrub` again", 16),
+            "  help: run\n        `strongroom node scrub`\n        again"
+        );
+    }
+
+    #[test]
+    fn commands_tables_and_data_are_not_wrapped() {
+        let text = "next: strongroom restore a@1 --to out\nNAME  LAST BACKUP\n  key: a long value\n# a comment\n";
+        assert_eq!(prose(text, 8), text);
+    }
+}
