@@ -56,7 +56,7 @@ fn a_file_in_the_place_of_another_is_called_what_it_is() {
             let (said, help) = ran.stderr.split_once('\n').unwrap();
             assert!(said.starts_with(&format!("error[{code}")), "{words} {file}: {said}");
             assert!(said.ends_with(&format!("{file} is {is}, not {wanted}")), "{words}: {said}");
-            assert!(help.starts_with("  help: give ") && !help.contains("copy"), "{words}: {help}");
+            assert!(help.starts_with("  help: pass ") && !help.contains("copy"), "{words}: {help}");
         }
     }
     let ran = run_in(directory.path(), "backup show --from point.srx --share a/kek.key".split(' '));

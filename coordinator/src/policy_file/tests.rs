@@ -70,6 +70,8 @@ fn policy_files_are_read_as_people_save_them() {
         format!("\u{feff}{}", FLEET.replace('\n', "\r\n")),
         format!("---\n{}", FLEET.replace("# What", "# Gr\u{fc}\u{df}e \u{1f511}").trim_end()),
         FLEET.replace("36h", "P1DT12H"),
+        FLEET.replace("36h", "36h0m0s"),
+        FLEET.replace("36h", "35h60m"),
         json.to_owned(),
     ] {
         assert!(parse(&text).unwrap().policies.say_the_same(&right), "{text}");

@@ -45,7 +45,7 @@ pub struct AddArgs {
 pub struct ChangeArgs {
     /// ID or name of the coordinator
     pub node: String,
-    /// Seconds to wait for the change to finish. With 0, the change is only started
+    /// How long to wait for the change to finish, such as 90s or 5m. With 0, the change is only started
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = crate::when::seconds)]
     pub wait: u64,
 }

@@ -23,7 +23,7 @@ pub struct TokenArgs {
     /// Address at which the other coordinators will reach it
     #[arg(long, value_name = "HOST:PORT", value_parser = reachable)]
     pub address: String,
-    /// Lifetime of the token in seconds, at most one day
+    /// Lifetime of the token, such as 90m; at most 24h
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = crate::when::seconds)]
     pub ttl: u64,
 }
