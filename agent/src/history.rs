@@ -4,6 +4,7 @@
 pub(crate) mod fields;
 mod groups;
 pub(crate) mod items;
+mod labels;
 pub(crate) mod lines;
 mod lost;
 mod named;
@@ -22,6 +23,7 @@ use proto_types::{BundleId, LogTime, Sequence};
 
 pub use groups::{Burst, Event, groups};
 pub use items::Items;
+pub use labels::matching_labels;
 pub use lines::{Home, Likeness, Told};
 pub use lost::last_before_loss;
 pub use named::{Named, nearest};

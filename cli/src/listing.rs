@@ -9,8 +9,9 @@ use proto::v1::keys_client::KeysClient;
 use proto_types::Code;
 
 use crate::error::Result;
+use crate::selector::Selector;
 
-const STATUS: &str = "asking for the fleet's status";
+const STATUS: &str = "getting the fleet status";
 
 async fn ask(client: &Client, request: v1::GetStatusRequest) -> Result<v1::GetStatusResponse> {
     let asked = client
@@ -60,18 +61,29 @@ pub(crate) async fn filled(
     }
 }
 
-/// All clusters, by id.
+/// All clusters, by name.
 pub(crate) async fn clusters(client: &Client, stale: bool) -> Result<Vec<v1::Cluster>> {
     let request = v1::ListClustersRequest { stale, ..Default::default() };
-    let listed = client.all_pages("listing the clusters", request, |channel, request| async move {
+    let listed = client.all_pages("listing clusters", request, |channel, request| async move {
         FleetClient::new(channel).list_clusters(request).await
     });
-    Ok(listed.await?.clusters)
+    let mut clusters = listed.await?.clusters;
+    clusters.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(clusters)
+}
+
+/// The clusters that match `selector`, by name. It is an error if a selector matches none.
+pub(crate) async fn selected(
+    client: &Client,
+    selector: &Selector,
+    stale: bool,
+) -> Result<Vec<v1::Cluster>> {
+    selector.select(clusters(client, stale).await?)
 }
 
 pub(crate) async fn holds(client: &Client, stale: bool) -> Result<Vec<v1::HeldPoint>> {
     let request = v1::ListHoldsRequest { stale, ..Default::default() };
-    let listed = client.all_pages("listing what is held", request, |channel, request| async move {
+    let listed = client.all_pages("listing holds", request, |channel, request| async move {
         ActsClient::new(channel).list_holds(request).await
     });
     Ok(listed.await?.holds)
@@ -79,16 +91,15 @@ pub(crate) async fn holds(client: &Client, stale: bool) -> Result<Vec<v1::HeldPo
 
 pub(crate) async fn enrolments(client: &Client, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
     let request = v1::ListEnrolmentsRequest { stale, ..Default::default() };
-    let listed =
-        client.all_pages("listing who is enrolled", request, |channel, request| async move {
-            EnrolmentClient::new(channel).list_enrolments(request).await
-        });
+    let listed = client.all_pages("listing enrollments", request, |channel, request| async move {
+        EnrolmentClient::new(channel).list_enrolments(request).await
+    });
     Ok(listed.await?)
 }
 
 pub(crate) async fn keys(client: &Client, stale: bool) -> Result<v1::GetKeyStatusResponse> {
     let request = v1::GetKeyStatusRequest { stale, ..Default::default() };
-    let what = "asking for the state of the keys";
+    let what = "getting the key status";
     let listed = client.all_pages(what, request, |channel, request| async move {
         KeysClient::new(channel).get_key_status(request).await
     });
@@ -97,7 +108,7 @@ pub(crate) async fn keys(client: &Client, stale: bool) -> Result<v1::GetKeyStatu
 
 pub(crate) async fn authority(client: &Client) -> Result<v1::GetAuthorityResponse> {
     let request = v1::GetAuthorityRequest::default();
-    let what = "asking for the certificate authority";
+    let what = "getting the CA";
     let listed = client.all_pages(what, request, |channel, request| async move {
         EnrolmentClient::new(channel).get_authority(request).await
     });

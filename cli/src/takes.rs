@@ -35,7 +35,7 @@ pub(crate) fn of(verb: &str, option: &Arg) -> Option<Takes> {
         (_, "backup export", "cluster") | (_, _, "point") => Some(Takes::Point),
         (_, "restore", "operands") => Some(Takes::Point),
         (_, "backup diff", "old" | "new") => Some(Takes::Point),
-        (_, _, "cluster") | ("cluster", _, "name") => Some(Takes::Cluster),
+        (_, _, "cluster" | "cluster_name") | ("cluster", _, "name") => Some(Takes::Cluster),
         ("finding", _, "kind") => Some(Takes::Finding),
         (_, "audit list", "cluster_name") => Some(Takes::Cluster),
         ("explain", _, "word") => Some(Takes::FindingOrCode),

@@ -11,13 +11,31 @@ mod standing;
 
 pub use audit::{ActorView, EntryView, PlaceView, SubjectView, entry_rows};
 pub use cluster::{ClusterView, cluster_rows, revoked_line};
-pub use fleet::{ChangeView, FindingView, NodeView, StatusView, finding_rows};
-pub use point::{BundleView, PointView, ProofView, point_rows, times_apart};
-pub use standing::{Standing, first_names};
+pub use fleet::{ChangeView, ClusterStatusView, FindingView, NodeView, StatusView, finding_rows};
+pub use point::{BundleView, PointView, ProofView, point_rows, status_word, times_apart};
+pub use standing::{Need, Standing, first_names};
 
 use proto_types::{ByteCount, LogTime};
+use serde::Serialize;
 
+use crate::error::Result;
+use crate::output::Screen;
 use crate::when;
+
+/// Like [`Screen::show`], with warnings. They follow a table, so that a long one cannot scroll them away.
+pub(crate) fn show_with_warnings<T: Serialize>(
+    screen: &Screen,
+    value: &T,
+    text: impl FnOnce(&T) -> String,
+    warnings: &[String],
+) -> Result<()> {
+    let warn = || warnings.iter().for_each(|warning| screen.warn(warning));
+    if screen.is_json() {
+        warn();
+        return screen.json(value);
+    }
+    screen.text(&text(value)).map(|()| warn())
+}
 
 /// Hexadecimal of an id's bytes; empty bytes mean "none".
 fn id(bytes: &[u8]) -> Option<String> {

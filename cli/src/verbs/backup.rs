@@ -2,12 +2,14 @@
 
 pub mod diff;
 pub mod history;
-mod hold;
+pub(crate) mod hold;
 pub mod inspect;
 pub(crate) mod lost;
 pub mod now;
 mod offline;
+pub mod verify;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use agent::export::write_export;
@@ -27,64 +29,86 @@ use crate::error::{CliError, Result};
 use crate::operator;
 use crate::output::count;
 use crate::progress;
-use crate::views::{PointView, point_rows, revoked_line};
+use crate::selector::ClusterArgs;
+use crate::views::{
+    PointView, first_names, point_rows, revoked_line, show_with_warnings, status_word,
+};
 use crate::when::Sense;
+
+/// A coordinator rejects a selector with more terms.
+const SERVER_TERMS_MAX: usize = 64;
 
 /// Verbs about recovery points.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Ask the agent of this machine for a backup now, and wait until it is acknowledged
+    /// Take a backup with the agent on this machine, and wait until it is committed
     Now(now::NowArgs),
-    /// List recovery points, newest first
+    /// List backups, newest first
     List(ListArgs),
-    /// Show one point; with a key, also what is in it
+    /// Show the details of a backup, and its items if you pass a key
     Show(inspect::ShowArgs),
-    /// Show the lines that differ between two points, of one cluster or of two
+    /// Compare two backups, of one cluster or of two
     Diff(diff::DiffArgs),
-    /// Say when an object or a file changed, in which points and lines, and how each state comes back
+    /// Show every version of an object or file, and the command that restores it
     History(history::HistoryArgs),
-    /// Read every byte of a point and check it; with a key, open every blob
-    Verify(inspect::VerifyArgs),
-    /// Write a point, still sealed, to one file that restores without any coordinator
+    /// Check that backups are intact
+    ///
+    /// Downloads every bundle and checks its checksum and signature. With a key, also decrypts all
+    /// contents. With --all or -l, continues after a failure, and exits with code 6 if any cluster's
+    /// newest backup is damaged or could not be checked.
+    Verify(verify::VerifyArgs),
+    /// Save a backup as one encrypted file that you can restore without a coordinator
     Export(ExportArgs),
-    /// Hold a point: nobody can delete it before a date, nor its cluster (role operator)
+    /// Protect a backup from deletion until a date (requires the operator role)
+    ///
+    /// A hold also prevents deleting the backup's cluster. It cannot be shortened or removed.
     Hold(hold::HoldArgs),
-    /// List the points that are held
+    /// List the backups that are protected by a hold
     Holds(hold::HoldsArgs),
 }
 
 /// Arguments of `backup list`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # List the backups of one cluster
+  strongroom backup list harbour
+  # List the 20 newest backups of the production clusters
+  strongroom backup list -l env=prod --limit 20")]
 pub struct ListArgs {
-    /// Only points of this cluster
-    #[arg(long, value_name = "NAME")]
-    pub cluster: Option<String>,
-    /// At most this many; 0: all
+    #[command(flatten)]
+    clusters: ClusterArgs,
+    /// List at most this many backups; 0 lists all
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     pub limit: u64,
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }
 
 /// Arguments of `backup export`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Export the newest backup of a cluster
+  strongroom backup export harbour --out harbour.srx
+  # Export the backup from a point in time
+  strongroom backup export harbour --at 2026-03-01 --out march.srx
+  # Export the newest backup of every cluster from a stopped coordinator's disk
+  strongroom backup export --offline /var/lib/strongroom --out exports")]
 pub struct ExportArgs {
-    /// The point, as `backup list` prints it; the same as without the option
+    /// The backup ID; the same as the positional argument
     #[arg(
         long,
+        visible_alias = "backup",
         value_name = "CLUSTER@NUMBER",
         value_parser = point_name,
         required_unless_present_any = ["offline", "cluster"],
         conflicts_with = "cluster"
     )]
     pub point: Option<PointName>,
-    /// The file to write, which must not exist; with --offline also a directory for one file a
-    /// point
+    /// The file to create. With --offline, this can be a directory, which gets one file per backup
     #[arg(long, value_name = "PATH")]
     pub out: PathBuf,
-    /// Read the data directory of a coordinator that does not run, instead of asking the fleet;
-    /// not a byte of it is changed
+    /// Read the data directory of a stopped coordinator, without modifying it
     #[arg(long, value_name = "DATA_DIR")]
     pub offline: Option<PathBuf>,
     #[command(flatten)]
@@ -106,7 +130,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
         Verb::Show(arguments) => inspect::show(&arguments, context).await,
         Verb::Diff(arguments) => diff::run(&arguments, context).await,
         Verb::History(arguments) => history::run(&arguments, context).await,
-        Verb::Verify(arguments) => inspect::verify(&arguments, context).await,
+        Verb::Verify(arguments) => verify::run(&arguments, context).await,
         Verb::Export(arguments) => export(arguments, context).await,
         Verb::Hold(arguments) => hold::hold(&arguments, context).await,
         Verb::Holds(arguments) => hold::list(&arguments, context).await,
@@ -114,21 +138,39 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
 }
 
 async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
+    let selector = arguments.clusters.selector.parse()?;
     let (_, client) = operator::connect(context)?;
-    let cluster = arguments.cluster.unwrap_or_default();
+    let request = v1::ListPointsRequest {
+        cluster_name: arguments.clusters.name().unwrap_or_default().to_owned(),
+        stale: arguments.stale,
+        selector: selector.terms().iter().take(SERVER_TERMS_MAX).cloned().collect(),
+        ..Default::default()
+    };
+    let names = match selector.is_empty() {
+        true => None,
+        false => arguments.clusters.names(&client, arguments.stale).await?,
+    };
     let limit = if arguments.limit == 0 { u64::MAX } else { arguments.limit };
-    let Listed { points, revoked } = listed(&client, &cluster, arguments.stale, limit).await?;
+    let Listed { points, revoked } = listed(&client, request, names.as_ref(), limit).await?;
     let revoked: Vec<&str> = revoked.iter().map(String::as_str).collect();
-    if let Some(line) = revoked_line(&revoked) {
-        context.screen.warn(&line);
-    }
     let points: Vec<PointView> = points.iter().map(PointView::from).collect();
-    context.screen.show(&points, |points| {
-        if points.is_empty() {
-            return "no recovery points\n".to_owned();
-        }
-        point_rows(points, context.now.time_zone(), context.log_now())
-    })
+    let table = |points: &Vec<PointView>| match points.is_empty() {
+        true => "no backups\n".to_owned(),
+        false => point_rows(points, context.now.time_zone(), context.log_now()),
+    };
+    show_with_warnings(&context.screen, &points, table, revoked_line(&revoked).as_slice())?;
+    // The newest rows are the first to scroll away.
+    let mut seen = BTreeSet::new();
+    let newest = points.iter().filter(|point| seen.insert(&point.cluster));
+    let bad: Vec<String> =
+        newest.filter(|point| !point.proved).map(|point| point.point.clone()).collect();
+    if !bad.is_empty() {
+        context.screen.note(&format!(
+            "newest backups that are not complete: {}. Run `strongroom backup show ID` to see why",
+            first_names(&bad)
+        ));
+    }
+    Ok(())
 }
 
 struct Listed {
@@ -144,30 +186,41 @@ pub(crate) async fn points(
     stale: bool,
     limit: u64,
 ) -> Result<Vec<v1::Point>> {
-    Ok(listed(client, cluster, stale, limit).await?.points)
+    let request =
+        v1::ListPointsRequest { cluster_name: cluster.to_owned(), stale, ..Default::default() };
+    Ok(listed(client, request, None, limit).await?.points)
 }
 
-/// The same, with the clusters that are revoked.
-async fn listed(client: &FleetClient, cluster: &str, stale: bool, limit: u64) -> Result<Listed> {
-    let mut request =
-        v1::ListPointsRequest { cluster_name: cluster.to_owned(), stale, ..Default::default() };
+/// The same, with the clusters that are revoked. `names` are the clusters that the selector matches: an older
+/// coordinator ignores the selector in the request.
+async fn listed(
+    client: &FleetClient,
+    mut request: v1::ListPointsRequest,
+    names: Option<&BTreeSet<String>>,
+    limit: u64,
+) -> Result<Listed> {
+    let is_selected = |name: &String| names.is_none_or(|names| names.contains(name));
     let mut left = limit;
     let mut listed = Listed { points: Vec::new(), revoked: Vec::new() };
+    request.page_size = limit;
     while left > 0 {
-        request.page_size = left;
-        let page = client
-            .call("listing the recovery points", |channel| {
+        let mut page = client
+            .call("listing backups", |channel| {
                 let request = request.clone();
                 async move { CatalogClient::new(channel).list_points(request).await }
             })
             .await?;
-        left = left.saturating_sub(page.points.len() as u64);
+        page.points.retain(|point| is_selected(&point.cluster_name));
+        page.points.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+        left -= page.points.len() as u64;
         listed.points.extend(page.points);
-        listed.revoked = page.revoked_clusters;
+        listed.revoked = page.revoked_clusters.into_iter().filter(is_selected).collect();
         if page.next_page_token.is_empty() {
             break;
         }
         request.page_token = page.next_page_token;
+        // Full pages if rows may be dropped here.
+        request.page_size = if names.is_some() { 0 } else { left };
     }
     Ok(listed)
 }
@@ -176,9 +229,9 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     if let Some(point) = arguments.choice.cluster.take_if(|name| name.contains('@')) {
         if arguments.choice.at.is_some() || arguments.choice.all {
             return Err(CliError::usage(format!(
-                "{point} is one point: --at and --all choose none"
+                "--at and --all cannot be used with the backup ID {point}"
             ))
-            .with_remedy("name the cluster alone, or leave the option out"));
+            .with_remedy("pass only the cluster name, or remove the flag"));
         }
         arguments.point = Some(point_name(&point).map_err(CliError::usage)?);
     }
@@ -191,7 +244,7 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     let (cluster, selector) = match (&arguments.point, &arguments.choice.cluster) {
         (Some(point), _) => (&point.cluster, PointSelector::Sequence(point.sequence)),
         (None, Some(cluster)) => (cluster, newest),
-        (None, None) => return Err(CliError::usage("name the point, or its cluster")),
+        (None, None) => return Err(CliError::usage("pass a backup ID or a cluster name")),
     };
     let found = in_fleet(context, cluster, selector, ReadPurpose::Export).await;
     let found = found.map_err(|error| no_point(error, cluster, at.as_ref()))?;
@@ -199,7 +252,10 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     let point = format!("{cluster}@{}", info.sequence);
     for proof in info.proofs.iter().filter(|proof| proof.state != "proved") {
         let ProofInfo { source, state, reason } = proof;
-        context.screen.warn(&format!("in {point} source {source} is {state}: {reason}"));
+        let status = status_word(state);
+        context
+            .screen
+            .warn(&format!("source {source} has the status {status} in {point}: {reason}"));
     }
     let (bar, progress) = progress::shown(&context.screen);
     let written = write_export(&found.store, &arguments.out, &context.env, progress).await;
@@ -211,7 +267,7 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     context.screen.show(&view, |view| {
         format!(
             "exported {} to {} ({}, {}, read back and verified)\n\
-             restore it without any coordinator with `strongroom restore --from FILE`\n",
+             to restore it without a coordinator, run `strongroom restore --from FILE`\n",
             view.point,
             shown::path(&view.file),
             ByteCount::new(view.bytes),

@@ -19,7 +19,7 @@ use super::past::{Fleet, ItemArgs, LineArgs, Past};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::count;
-use crate::selector::Selector;
+use crate::selector::{Selector, SelectorArgs, unknown_cluster};
 use crate::when::Sense;
 use view::ChangesView;
 
@@ -30,28 +30,31 @@ const NAMED_MAX: usize = 10;
 
 /// Arguments of `changes`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Show what changed in one cluster in the last hour
+  strongroom changes harbour --kek kek.key
+  # Show what changed in production since 14:00
+  strongroom changes --since 14:00 -l env=prod --shares
+  # List the changed objects in one namespace, without diffs
+  strongroom changes harbour -n shop --since yesterday --brief --kek kek.key")]
 pub struct ChangesArgs {
-    /// From this moment on: 14:00, "yesterday 22:00", "2h ago"
-    #[arg(long, value_name = "MOMENT", default_value = "1h ago")]
+    /// The clusters to read [default: all]
+    #[arg(value_name = "CLUSTER", value_delimiter = ',', conflicts_with_all = ["cluster", "selector"])]
+    cluster_name: Vec<String>,
+    /// Start of the time range, such as 14:00, "yesterday 22:00" or "2h ago"
+    #[arg(long, value_name = "TIME", default_value = "1h ago")]
     pub since: String,
-    /// Up to this moment [default: now]
-    #[arg(long, value_name = "MOMENT")]
+    /// End of the time range [default: now]
+    #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
-    /// Only clusters with this label, `key=value` or `key`; several, with commas too, must all be there
-    #[arg(
-        long,
-        short = 'l',
-        value_name = "LABEL",
-        value_delimiter = ',',
-        conflicts_with = "cluster"
-    )]
-    pub selector: Vec<String>,
-    /// Only this cluster; several with commas, or several times [default: all]
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// The same as the CLUSTER argument; separate several with commas, or repeat the flag
+    #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with = "selector")]
     pub cluster: Vec<String>,
     #[command(flatten)]
     items: ItemArgs,
-    /// Also what changes by itself: times of files, counters, the bytes of snapshots
+    /// Include routine changes: file timestamps, counters and the raw bytes of snapshots
     #[arg(long)]
     pub all: bool,
     #[command(flatten)]
@@ -99,7 +102,7 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
     if until.is_some_and(|until| until < since) {
         return Err(CliError::usage("--until is before --since"));
     }
-    let labels = Selector::parse("--selector", &arguments.selector)?;
+    let labels = arguments.selector.parse()?;
     let keys = arguments.keys.read()?;
     let fleet = Fleet::connect(context)?;
     let clusters = chosen(arguments, &labels, fleet.clusters().await?)?;
@@ -139,22 +142,16 @@ fn chosen(
     labels: &Selector,
     mut all: Vec<v1::Cluster>,
 ) -> Result<Vec<v1::Cluster>> {
-    let remedy = "`strongroom cluster list` shows the clusters and their labels";
-    if let Some(name) = arguments.cluster.iter().find(|name| all.iter().all(|of| of.name != **name))
-    {
-        let words = format!("there is no cluster {name}");
-        return Err(CliError::new(Code::ClusterNotFound, words).with_remedy(remedy));
+    let names = [&arguments.cluster[..], &arguments.cluster_name].concat();
+    if let Some(name) = names.iter().find(|name| all.iter().all(|of| of.name != **name)) {
+        return Err(unknown_cluster(name));
     }
-    all.retain(|cluster| {
-        (arguments.cluster.is_empty() || arguments.cluster.contains(&cluster.name))
-            && labels.matches(|key| cluster.labels.get(key))
-    });
-    let words = match labels.is_empty() {
-        _ if !all.is_empty() => return Ok(all),
-        true => "the fleet has no cluster".to_owned(),
-        false => format!("no cluster has {}", arguments.selector.join(",")),
-    };
-    Err(CliError::new(Code::NothingMatches, words).with_remedy(remedy))
+    if all.is_empty() {
+        return Err(CliError::new(Code::NothingMatches, "no clusters are enrolled")
+            .with_remedy("enroll one with `strongroom cluster enroll NAME`"));
+    }
+    all.retain(|cluster| names.is_empty() || names.contains(&cluster.name));
+    labels.select(all)
 }
 
 impl Question<'_> {
@@ -236,14 +233,14 @@ fn verdict(answers: &[(&str, Result<Option<Answer>>)]) -> Result<()> {
         .filter(|code| answers.iter().all(|of| code_of(&of.1) == Some(*code)));
     let more = if names.len() > NAMED_MAX { ", ..." } else { "" };
     let words = format!(
-        "changes may be missing: {} of {} could not be read, or not in full: {}{more}",
+        "changes may be missing: {} of {} could not be read fully: {}{more}",
         names.len(),
         count(answers.len() as u64, "cluster"),
         names[..names.len().min(NAMED_MAX)].join(", ")
     );
     let remedy = match answers.iter().any(|of| code_of(&of.1) == Some(Code::WrongKey)) {
-        true => "give --kek once for each cluster, or the recovery key, which opens all",
-        false => "the answer says why of each",
+        true => "pass --kek once for each cluster, or the recovery key, which decrypts all of them",
+        false => "the output shows the cause for each cluster",
     };
     Err(CliError::new(code.unwrap_or(Code::Partial), words).with_remedy(remedy))
 }

@@ -5,6 +5,7 @@ mod enrol_file;
 pub(super) mod erased;
 mod keys;
 mod label;
+mod show;
 
 use std::collections::BTreeMap;
 
@@ -18,58 +19,75 @@ use proto_types::{ClusterId, Code, SigningPublicKey, check_cluster_name};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::listing;
-use crate::views::{ClusterView, cluster_rows};
+use crate::selector::SelectorArgs;
+use crate::views::{ClusterView, cluster_rows, first_names};
 use crate::{key_files, operator};
 
 /// Verbs about clusters.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Make a cluster known to the fleet, with the key that signs its backups (role admin)
-    Register(RegisterArgs),
-    /// Make a one-time token by which a cluster's agent enrols; the cluster is registered when it
-    /// comes (role admin)
+    /// List clusters
+    List(ListArgs),
+    /// Show a cluster's agent, backups, sources, retention, holds and findings
+    #[command(alias = "describe")]
+    Show(show::ShowArgs),
+    /// Create a one-time token that enrolls a cluster's agent (requires the admin role)
+    ///
+    /// The cluster is registered when its agent uses the token.
     Enroll(enrol::EnrollArgs),
-    /// Make void what a cluster's agents have, on open connections too (role admin)
-    Revoke(enrol::RevokeArgs),
-    /// Make tokens by which agents of several clusters enrol (role admin)
+    /// Set or remove a cluster's labels (requires the admin role)
+    ///
+    /// Labels decide which retention policies apply. A change that keeps fewer backups needs a second
+    /// admin's approval and a delay.
+    Label(label::LabelArgs),
+    /// Manage tokens that enroll several clusters (requires the admin role)
     #[command(subcommand)]
     Token(enrol::TokenVerb),
-    /// List the agents that wait for approval
+    /// List agents that are waiting for approval
     Pending(enrol::PendingArgs),
-    /// Let an agent in that waits (role admin)
+    /// Approve a waiting agent (requires the admin role)
     Approve(enrol::DecideArgs),
-    /// Refuse one that waits, for as long as its token lasts (role admin)
+    /// Reject a waiting agent until its token expires (requires the admin role)
     Reject(enrol::DecideArgs),
-    /// Ask for a cluster, all its points and its keys to be deleted: another admin approves, and it
-    /// waits (role admin)
+    /// Revoke the credentials of a cluster's agents, including open connections (requires the admin role)
+    Revoke(enrol::RevokeArgs),
+    /// Request the deletion of a cluster with all its backups and keys (requires the admin role)
+    ///
+    /// The deletion needs a second admin's approval, and takes effect after a delay.
     Delete(enrol::RevokeArgs),
-    /// Show which coordinators have nothing left of a deleted cluster's keys, and which snapshots and
-    /// exports may
+    /// Check that a deleted cluster's keys are erased
+    ///
+    /// Shows which coordinators have erased the keys, and which snapshots and exports may still contain them.
     Erased(erased::ErasedArgs),
-    /// List the clusters
-    List(ListArgs),
-    /// Set and remove labels, which decide what is kept; what keeps less waits (role admin)
-    Label(label::LabelArgs),
-    /// Have a cluster's agent take a new KEK with its next backup; no data moves (role admin)
+    /// Register a cluster by its signing key, without a token (requires the admin role)
+    Register(RegisterArgs),
+    /// Rotate the cluster key (KEK) at the next backup (requires the admin role)
+    ///
+    /// Existing data is not re-encrypted or uploaded again.
     RotateKek(keys::RotateArgs),
-    /// Have a cluster's agent seal new data under a new key; no data moves (role admin)
+    /// Rotate the data key that encrypts new data (requires the admin role)
+    ///
+    /// Existing data is not re-encrypted or uploaded again.
     RotateDek(keys::RotateArgs),
-    /// Say that a cluster's new signing key is its own, after the one before was lost (role admin)
+    /// Approve a cluster's new signing key after the old one was lost (requires the admin role)
     ApproveLineage(keys::ApproveArgs),
-    /// Note on this machine which key signs a cluster's points, so that their origin is proven
+    /// Pin a cluster's signing key on this machine, to verify the origin of its backups
     Pin(keys::PinArgs),
 }
 
 /// Arguments of `cluster register`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Register a cluster whose agent was set up with `agent init`
+  strongroom cluster register harbour --signing-key signing.key --label env=prod")]
 pub struct RegisterArgs {
-    /// Its name: lower-case letters, digits and hyphens
+    /// The cluster's name: lowercase letters, digits and hyphens
     pub name: String,
-    /// The cluster's public signing key as `agent init` printed it (64 hexadecimal digits), or a
-    /// file with it, or the signing.key file itself, of which only the public half is sent
+    /// The public signing key that `agent init` printed (64 hexadecimal digits), a file that contains it,
+    /// or the signing.key file. Only the public key is sent
     #[arg(long, value_name = "FILE|HEX")]
     pub signing_key: String,
-    /// A label, for policies; separate several with commas, or repeat the flag
+    /// Set a label; separate several with commas, or repeat the flag
     #[arg(long = "label", value_name = "KEY=VALUE")]
     pub labels: Vec<String>,
     /// UID of the cluster's kube-system namespace
@@ -79,8 +97,15 @@ pub struct RegisterArgs {
 
 /// Arguments of `cluster list`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # List all clusters
+  strongroom cluster list
+  # List the clusters outside the lab, with their signing keys and IDs
+  strongroom cluster list -l 'env notin (lab,test)' -o wide")]
 pub struct ListArgs {
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }
@@ -101,7 +126,7 @@ fn labels(given: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
         if let Some(before) = labels.insert(key.clone(), value) {
             let also = &labels[&key];
             return Err(CliError::usage(format!(
-                "the label {key} stands twice, as {before:?} and as {also:?}: give it once"
+                "the label {key} is set twice, to {before:?} and {also:?}: set it once"
             )));
         }
     }
@@ -120,6 +145,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
         Verb::Delete(arguments) => erased::delete(&arguments.name, context).await,
         Verb::Erased(arguments) => erased::run(&arguments, context).await,
         Verb::List(arguments) => list(&arguments, context).await,
+        Verb::Show(arguments) => show::run(&arguments, context).await,
         Verb::Label(arguments) => label::run(arguments, context).await,
         Verb::RotateKek(arguments) => keys::rotate(&arguments, true, context).await,
         Verb::RotateDek(arguments) => keys::rotate(&arguments, false, context).await,
@@ -149,7 +175,10 @@ async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
         .await?;
     let cluster = answer.cluster.unwrap_or_default();
     let id = ClusterId::from_slice(&cluster.cluster_id).map_err(|error| {
-        CliError::new(Code::Internal, format!("the fleet's answer names no cluster: {error}"))
+        CliError::new(
+            Code::Internal,
+            format!("the coordinator returned an invalid cluster ID: {error}"),
+        )
     })?;
     // The key that the person gave, not the one that the fleet says it was given.
     heads.pin(client.fleet(), id, &cluster.name, signing_key)?;
@@ -166,10 +195,20 @@ async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
 }
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
+    let selector = arguments.selector.parse()?;
     let (_, client) = operator::connect(context)?;
-    let clusters = listing::clusters(&client, arguments.stale).await?;
+    let clusters = listing::selected(&client, &selector, arguments.stale).await?;
     let views: Vec<ClusterView> = clusters.iter().map(ClusterView::from).collect();
-    context.screen.show(&views, |views| cluster_rows(views))
+    context.screen.show(&views, |views| cluster_rows(views))?;
+    let stopped = views.iter().filter(|view| view.state() == "stopped");
+    let stopped: Vec<String> = stopped.map(|view| view.name.clone()).collect();
+    if !stopped.is_empty() {
+        context.screen.note(&format!(
+            "stopped agents: {}. Run `strongroom status` for details",
+            first_names(&stopped)
+        ));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -188,7 +227,7 @@ mod tests {
         }
         assert_eq!(read(&["a=", "b=1=2"]).unwrap()["b"], "1=2");
         for (texts, said) in [
-            (&["env=a", "env=b"][..], "stands twice, as \"a\" and as \"b\""),
+            (&["env=a", "env=b"][..], "set twice, to \"a\" and \"b\""),
             (&["env"], "expected KEY=VALUE"),
             (&[" =x"], "expected KEY=VALUE"),
         ] {

@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::listing;
 use crate::operator;
+use crate::selector::ClusterArgs;
 use crate::views::{FindingView, finding_rows};
 
 /// Verbs about findings.
@@ -29,9 +30,13 @@ pub enum Verb {
 #[command(after_help = "Examples:
   # List the active findings
   strongroom finding list
-  # List them while the coordinators have no quorum
+  # List the findings of the production clusters
+  strongroom finding list -l env=prod
+  # List the findings while the coordinators have no quorum
   strongroom finding list --stale")]
 pub struct ListArgs {
+    #[command(flatten)]
+    clusters: ClusterArgs,
     /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
@@ -71,7 +76,11 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
 
 async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    let status = listing::status(&client, arguments.stale).await?;
+    let names = arguments.clusters.names(&client, arguments.stale).await?;
+    let mut status = listing::status(&client, arguments.stale).await?;
+    if let Some(names) = names {
+        status.findings.retain(|finding| names.contains(&finding.cluster_name));
+    }
     let views: Vec<FindingView> = status.findings.iter().map(FindingView::from).collect();
     context.screen.show(&views, |views| match views.is_empty() {
         true => "no findings\n".to_owned(),

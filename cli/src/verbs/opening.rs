@@ -106,8 +106,13 @@ impl KeyArgs {
 impl SeveralKeyArgs {
     /// At least one.
     pub(crate) fn read(&self) -> Result<Vec<PointKey>> {
+        Some(self.read_optional()?).filter(|keys| !keys.is_empty()).ok_or_else(no_key)
+    }
+
+    /// Empty if no key was given.
+    pub(crate) fn read_optional(&self) -> Result<Vec<PointKey>> {
         if self.kek.is_empty() {
-            return Ok(vec![self.recovery.read()?.ok_or_else(no_key)?.into()]);
+            return Ok(self.recovery.read()?.into_iter().map(PointKey::from).collect());
         }
         let read =
             |path: &PathBuf| Ok(PointKey { opener: Opener::from_kek_file(path)?, remedy: None });

@@ -10,31 +10,141 @@ use agent::history::{self, Named, Reader, Told, Unread, Wanted};
 use agent::kubernetes::KindCatalog;
 use agent::point_store::{PointInfo, PointSelector};
 use agent::shown::plain;
-use bundle::Item;
+use bundle::{Item, ItemKey};
 use clap::Args;
 use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto::v1::catalog_client::CatalogClient;
-use proto_types::{Code, LogTime, Sequence};
+use proto_types::{Code, LogTime, Sequence, check_cluster_name};
 
-use super::opening::{PointKey, to_look_at};
+use super::opening::{PointKey, point_name, to_look_at};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::listing;
 use crate::operator::{self, Operator};
 use crate::output::count;
+use crate::selector::Selector;
 
 /// Points on a page, where only the newest are wanted.
 const PAGE: u64 = 200;
+
+pub(crate) const LIST_ITEMS: &str =
+    "to list a backup's items, run `strongroom backup show` with the same key";
+
+/// A backup ID, or a cluster name that stands for the cluster's newest backup.
+#[derive(Debug, Clone)]
+pub struct BackupRef {
+    pub(crate) cluster: String,
+    pub(crate) sequence: Option<Sequence>,
+}
+
+impl BackupRef {
+    pub(crate) fn parse(text: &str) -> std::result::Result<Self, String> {
+        if text.contains('@') {
+            let name = point_name(text)?;
+            return Ok(Self { cluster: name.cluster, sequence: Some(name.sequence) });
+        }
+        check_cluster_name(text).map_err(|error| error.to_string())?;
+        Ok(Self { cluster: text.to_owned(), sequence: None })
+    }
+
+    pub(crate) fn selector(&self) -> PointSelector {
+        self.sequence.map_or(PointSelector::Newest, PointSelector::Sequence)
+    }
+}
+
+/// The ID of a backup, such as `harbour@12`.
+pub(crate) fn backup_id(info: &PointInfo) -> String {
+    format!("{}@{}", info.cluster_name, info.sequence)
+}
+
+// `-l` where it selects Kubernetes objects.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(crate) struct ObjectSelectorArgs {
+    /// Only Kubernetes objects that match this label selector, such as app=web or 'tier in (a,b)'
+    #[arg(long, short = 'l', value_name = "SELECTOR")]
+    selector: Vec<String>,
+}
+
+impl ObjectSelectorArgs {
+    pub(crate) fn parse(&self) -> Result<ObjectSelection> {
+        let selector = Selector::parse("--selector", &self.selector)?;
+        Ok(ObjectSelection { selector, keys: BTreeSet::new() })
+    }
+}
+
+/// The objects that match a label selector in at least one of the versions that were read.
+#[derive(Clone)]
+pub(crate) struct ObjectSelection {
+    selector: Selector,
+    keys: BTreeSet<ItemKey>,
+}
+
+impl ObjectSelection {
+    pub(crate) fn selects_all(&self) -> bool {
+        self.selector.is_empty()
+    }
+
+    pub(crate) fn contains(&self, key: &ItemKey) -> bool {
+        self.selects_all() || self.keys.contains(key)
+    }
+
+    /// Reads the labels of these versions. An unreadable object may match, so it is included with a warning.
+    pub(crate) async fn read(
+        &mut self,
+        reader: &Reader<'_>,
+        versions: impl Iterator<Item = (&PointInfo, &Item)>,
+        context: &Context,
+    ) -> Result<()> {
+        if self.selects_all() {
+            return Ok(());
+        }
+        for (item, unread) in
+            history::matching_labels(reader, versions.collect(), &self.selector).await?
+        {
+            if let (true, Some(reason)) = (self.keys.insert(item.key.clone()), unread) {
+                let path = path_of(item);
+                context
+                    .screen
+                    .warn(&format!("including {path}, whose labels cannot be read: {reason}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the labels of the wanted objects in one backup.
+    pub(crate) async fn read_backup(
+        &mut self,
+        backup: &OpenedPoint,
+        wanted: &Wanted,
+        context: &Context,
+    ) -> Result<()> {
+        let items = backup.manifest().items.iter().filter(|item| wanted(item));
+        self.read(&Reader::of(backup), items.map(|item| (backup.info(), item)), context).await
+    }
+
+    /// Fails if a selector matched no object in `place`.
+    pub(crate) fn require_match(&self, place: &str) -> Result<()> {
+        if self.selects_all() || !self.keys.is_empty() {
+            return Ok(());
+        }
+        let message =
+            format!("no Kubernetes object in {place} matches the selector {}", self.selector);
+        Err(CliError::new(Code::NothingMatches, message).with_remedy(
+            "check the labels; in this command, -l selects objects by their Kubernetes labels, not clusters",
+        ))
+    }
+}
 
 /// Which items.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct ItemArgs {
-    /// Only objects of this namespace; separate several with commas, or repeat the flag
-    #[arg(long, short, value_name = "NAME", value_delimiter = ',')]
+    /// Only objects in this namespace; separate several with commas, or repeat the flag
+    #[arg(long, short = 'n', value_name = "NAME", value_delimiter = ',')]
     pub namespace: Vec<String>,
-    /// Only what is of this source in the agent's config, where it has several
+    /// Only items from this source, as it is named in agent.toml
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,
 }
@@ -78,14 +188,42 @@ impl ItemArgs {
         Arc::new(move |item: &Item| source.as_ref().is_none_or(|name| *name == item.key.source))
     }
 
+    /// The items of these backups that the flags and the label selector choose. Fails if they choose none.
+    pub(crate) async fn choose(
+        &self,
+        mut labels: ObjectSelection,
+        backups: &[&OpenedPoint],
+        context: &Context,
+    ) -> Result<Wanted> {
+        let ids: Vec<String> = backups.iter().map(|backup| backup_id(backup.info())).collect();
+        let (place, wanted) = (ids.join(" and "), self.all());
+        let items = backups.iter().flat_map(|backup| &backup.manifest().items);
+        if let Some(error) = self.unmet(&place)
+            && !items.clone().any(|item| wanted(item))
+        {
+            return Err(error);
+        }
+        self.warn_unmatched(&self.matched_namespaces(items), context);
+        for backup in backups {
+            labels.read_backup(backup, &wanted, context).await?;
+        }
+        labels.require_match(&place)?;
+        Ok(Arc::new(move |item: &Item| wanted(item) && labels.contains(&item.key)))
+    }
+
+    /// Whether no flag was given.
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.namespace.is_empty() && self.source.is_none()
+    }
+
     /// The refusal of options that choose nothing in `place`; none where none was given.
     pub(crate) fn unmet(&self, place: &str) -> Option<CliError> {
         let source = self.source.iter().map(|source| format!("--source {source}"));
         let options: Vec<_> =
             self.namespace.iter().map(|of| format!("-n {of}")).chain(source).collect();
-        let words = format!("nothing in {place} is chosen by {}", options.join(" "));
+        let words = format!("nothing in {place} matches {}", options.join(" "));
         let error = CliError::new(Code::NothingMatches, words);
-        (!options.is_empty()).then(|| error.with_remedy("`backup show` lists what a point holds"))
+        (!options.is_empty()).then(|| error.with_remedy(LIST_ITEMS))
     }
 }
 
@@ -93,17 +231,25 @@ impl ItemArgs {
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct LineArgs {
-    /// Only say what changed, without lines
+    /// List the changed items without their diffs
     #[arg(long, conflicts_with = "full")]
     pub brief: bool,
-    /// All lines, however many and long they are; secret values stay hidden
+    /// Do not truncate long diffs; secret values stay hidden
     #[arg(long)]
     pub full: bool,
 }
 
+/// The note for a history from which backups are missing.
+pub(crate) fn gaps_note(gaps: usize) -> String {
+    let gaps = count(gaps as u64, "gap");
+    format!(
+        "the history has {gaps} where backups are missing; a change reverted within a gap is not shown"
+    )
+}
+
 /// The lines of a change, to stand beneath its name.
 pub(crate) fn beneath(told: &Told, indent: usize) -> String {
-    let more = format!("({} more; --full shows all)", count(told.more_lines as u64, "line"));
+    let more = format!("({} more; use --full to show all)", count(told.more_lines as u64, "line"));
     let more = (told.more_lines > 0).then_some(more);
     let note = told.note.as_ref().map(|note| format!("({note})"));
     let lines = told.lines.iter().chain(&more).chain(&note);
@@ -136,7 +282,7 @@ impl Fleet {
         let mut request = v1::ListPointsRequest { cluster_name, page_size, ..Default::default() };
         let mut points = Vec::new();
         loop {
-            let listing = self.client.call("listing the recovery points", |channel| {
+            let listing = self.client.call("listing backups", |channel| {
                 let request = request.clone();
                 async move { CatalogClient::new(channel).list_points(request).await }
             });
@@ -203,7 +349,7 @@ impl Fleet {
             }
         }
         Err(refused.unwrap_or_else(|| {
-            CliError::new(Code::PointNotFound, format!("cluster {cluster} has no recovery point"))
+            CliError::new(Code::PointNotFound, format!("cluster {cluster} has no backups"))
         }))
     }
 

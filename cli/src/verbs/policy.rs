@@ -3,7 +3,7 @@
 pub(crate) mod file;
 pub(crate) mod protection;
 mod selectors;
-mod show;
+pub(crate) mod show;
 
 use std::path::PathBuf;
 
@@ -18,30 +18,45 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::Result;
+use crate::selector::SelectorArgs;
 use crate::views::policy::{ChangeView, SetView, VerdictsView};
 use crate::{listing, operator};
 
 /// Verbs about policies.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Read a policy file and run its tests; changes nothing
+    /// Validate a policy file and run its tests, without applying it
     Check(CheckArgs),
-    /// Show what a policy file would change, and which points would go; changes nothing
+    /// Preview a policy file: show the changed rules and the backups that would be pruned
     Diff(DiffArgs),
-    /// Put a policy file in the place of the fleet's policies; what keeps less waits (role admin)
+    /// Replace all retention policies with those in a file (requires the admin role)
+    ///
+    /// A change that keeps more backups takes effect immediately. A change that keeps fewer needs a
+    /// second admin's approval and a delay, three days by default.
     Apply(ApplyArgs),
-    /// Show the policies that count; of a cluster each line with where it comes from
+    /// Show the active policies, or the rules that apply to a cluster
     Show(show::ShowArgs),
-    /// Print the default policy file, to begin with
+    /// Print the default policy file
+    #[command(after_help = "Examples:
+  # Start a policy file from the default
+  strongroom policy default > fleet.yaml")]
     Default,
-    /// Print the JSON schema by which editors complete a policy file
+    /// Print the JSON schema of policy files, for completion in editors
+    #[command(after_help = "Examples:
+  # Save the schema next to your policy file
+  strongroom policy schema > policy.schema.json")]
     Schema,
 }
 
 /// Arguments of `policy check`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Validate a file and run its tests against the enrolled clusters
+  strongroom policy check fleet.yaml
+  # Validate a file in CI, without access to the coordinators
+  strongroom policy check fleet.yaml --offline")]
 pub struct CheckArgs {
-    /// The file, or `default`
+    /// The policy file, or `default` for the built-in policy
     pub file: PathBuf,
     /// Do not contact the coordinators: skip the tests and the check for selectors that match no cluster
     #[arg(long)]
@@ -50,28 +65,41 @@ pub struct CheckArgs {
 
 /// Arguments of `policy diff`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Preview a policy file
+  strongroom policy diff fleet.yaml
+  # Show why each backup of a cluster would be kept or pruned
+  strongroom policy diff fleet.yaml --cluster harbour --backups")]
+#[command(group(clap::ArgGroup::new("clusters").args(["cluster", "selector"])))]
 pub struct DiffArgs {
-    /// The file, or `default`
+    /// The policy file, or `default` for the built-in policy
     pub file: PathBuf,
     #[command(flatten)]
     pub(crate) detail: Detail,
+    #[command(flatten)]
+    selector: SelectorArgs,
 }
 
 /// Which verdicts are shown.
 #[derive(Debug, Args, Default)]
 pub struct Detail {
-    /// Of this cluster alone
+    /// Show only this cluster
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub cluster: Option<String>,
-    /// Every point of that cluster, with why it stays or goes
-    #[arg(long, requires = "cluster")]
+    /// List each backup of that cluster, and why it is kept or pruned
+    #[arg(long, visible_alias = "backups", requires = "cluster")]
     pub points: bool,
 }
 
 /// Arguments of `policy apply`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Apply a policy file
+  strongroom policy apply fleet.yaml
+  # Apply the default policy
+  strongroom policy apply default")]
 pub struct ApplyArgs {
-    /// The file, or `default`
+    /// The policy file, or `default` for the built-in policy
     pub file: PathBuf,
 }
 
@@ -98,7 +126,7 @@ pub(crate) async fn judge(
     let cluster_name = detail.cluster.clone().unwrap_or_default();
     let request = v1::JudgePointsRequest { change, cluster_name, points: detail.points, stale };
     let mut stream = client
-        .call("asking which points stay", |channel| {
+        .call("evaluating the retention policies", |channel| {
             let request = request.clone();
             async move { PoliciesClient::new(channel).judge_points(request).await }
         })
@@ -132,7 +160,8 @@ async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
     let (message, file) = file::read(&arguments.file)?;
     file::warn(&file, context);
     if file.tests() > 0 && !arguments.offline {
-        let offline = "`--offline` checks the file without its tests, which need the fleet";
+        let offline =
+            "pass --offline to validate the file without its tests, which need the coordinators";
         let (_, client) = operator::connect(context).map_err(|error| error.and_remedy(offline))?;
         checked(&client, &message).await?;
         selectors::check(&file, &client, context).await?;
@@ -154,23 +183,32 @@ async fn check(arguments: &CheckArgs, context: &Context) -> Result<()> {
         };
         let policies = if view.policies == 1 { "policy" } else { "policies" };
         format!(
-            "{}: {} {policies}, days in {}, {tests}\n",
+            "{}: {} {policies}, time zone {}, {tests}\n",
             view.file, view.policies, view.time_zone
         )
     })
 }
 
 async fn diff(arguments: &DiffArgs, context: &Context) -> Result<()> {
+    let selector = arguments.selector.parse()?;
     let (file, read) = file::read(&arguments.file)?;
     file::warn(&read, context);
     let (_, client) = operator::connect(context)?;
-    let view = judge(&client, Some(Change::File(file)), &arguments.detail, false).await?;
+    let mut view = judge(&client, Some(Change::File(file)), &arguments.detail, false).await?;
+    if !selector.is_empty() {
+        view.retain(&listing::selected(&client, &selector, false).await?);
+    }
+    let is_of_all = selector.is_empty() && arguments.detail.cluster.is_none();
     selectors::check(&read, &client, context).await?;
     context.screen.show(&view, |view| {
-        let then = match (view.keeps_less, &arguments.detail.cluster) {
-            (true, _) => "It keeps less: applied, it is an act that waits.\n",
-            (false, None) => "No cluster keeps less: applied, it counts at once.\n",
-            (false, Some(_)) => "",
+        let then = match (view.keeps_less, is_of_all) {
+            (true, _) => {
+                "This file keeps fewer backups, so applying it creates a pending change.\n"
+            }
+            (false, true) => {
+                "No cluster keeps fewer backups, so this file would take effect immediately.\n"
+            }
+            (false, false) => "",
         };
         view.describe(context.now.time_zone()) + then
     })
@@ -193,7 +231,9 @@ async fn apply(arguments: &ApplyArgs, context: &Context) -> Result<()> {
     let diff = judge(&client, Some(Change::File(file.clone())), &Detail::default(), false).await?;
     if !read.policies.list.is_empty() {
         let level = listing::brief(&client, false).await?.level;
-        protection::warn(level, listing::clusters(&client, false).await?.iter(), context);
+        if let Some(gap) = protection::gap(level, listing::clusters(&client, false).await?.iter()) {
+            context.screen.warn(&gap);
+        }
     }
     let write_id = Some(client.next_write_id());
     let request = v1::ApplyPoliciesRequest { write_id, file: Some(file) };

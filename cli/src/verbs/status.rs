@@ -1,7 +1,9 @@
 //! `strongroom status`: the fleet at a glance.
 
 mod roll_call;
+mod watch;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
@@ -12,8 +14,9 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
+use crate::selector::{Selector, SelectorArgs};
 use crate::verbs::policy::protection;
-use crate::views::{Standing, StatusView};
+use crate::views::{Standing, StatusView, show_with_warnings};
 use crate::{listing, operator, when};
 use roll_call::Verdict;
 
@@ -25,16 +28,28 @@ const CLOCK_SKEW_MAX_MS: u64 = 5 * 60_000;
 
 /// Arguments of `status`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Check that every cluster has a recent backup
+  strongroom status
+  # Watch the production clusters
+  strongroom status -l env=prod --watch
+  # Include the Raft term, replication lag and feature levels
+  strongroom status -o wide")]
 pub struct StatusArgs {
-    /// Take the answer of any single coordinator, not confirmed by a majority
-    #[arg(long)]
-    pub stale: bool,
-    /// Where no majority answers, try on for 15 seconds: for coordinators that were just started
-    #[arg(long)]
-    pub wait: bool,
-    /// Show every cluster and all that needs somebody, however many they are
+    #[command(flatten)]
+    selector: SelectorArgs,
+    /// Keep running and show every change, until you press Ctrl-C
+    #[arg(long, short, conflicts_with = "wait")]
+    pub watch: bool,
+    /// List all clusters and problems, instead of the worst 20 clusters and 10 problems
     #[arg(long)]
     pub all: bool,
+    /// Read from any one coordinator, without a quorum; the result may be out of date
+    #[arg(long)]
+    pub stale: bool,
+    /// Retry for 15 seconds if there is no quorum, for example right after starting the coordinators
+    #[arg(long)]
+    pub wait: bool,
 }
 
 #[derive(Serialize)]
@@ -43,54 +58,126 @@ struct View {
     standing: Standing,
     #[serde(flatten)]
     status: StatusView,
+    #[serde(skip)]
+    now: LogTime,
+    #[serde(skip)]
+    warnings: Vec<String>,
+}
+
+/// A failed status request.
+struct Failure {
+    error: CliError,
+    /// The status as one coordinator knows it, if there is no quorum.
+    partial: Option<Box<v1::GetStatusResponse>>,
+}
+
+impl From<CliError> for Failure {
+    fn from(error: CliError) -> Self {
+        Self { error, partial: None }
+    }
 }
 
 pub(crate) async fn run(arguments: StatusArgs, context: &Context) -> Result<()> {
+    let selector = arguments.selector.parse()?;
+    if arguments.watch {
+        return watch::run(&arguments, &selector, context).await;
+    }
     let (_, client) = operator::connect(context)?;
+    match fetch(&client, &arguments, context).await {
+        Ok(status) => View::new(status, &selector, context)?.show(arguments.all, context),
+        Err(Failure { error, partial }) => {
+            if let Some(Ok(view)) = partial.map(|status| View::new(*status, &selector, context)) {
+                view.show(arguments.all, context)?;
+            }
+            Err(error)
+        }
+    }
+}
+
+async fn fetch(
+    client: &FleetClient,
+    arguments: &StatusArgs,
+    context: &Context,
+) -> std::result::Result<v1::GetStatusResponse, Failure> {
     let brief = match arguments.wait {
-        true => listing::brief(&client, arguments.stale).await,
-        false => soon(&client, &arguments, context).await?,
+        true => listing::brief(client, arguments.stale).await,
+        false => soon(client, arguments, context).await?,
     };
     let brief = brief.map_err(|error| match error.code() {
         Code::Unavailable | Code::DeadlineExceeded if !arguments.stale => error.with_remedy(
-            "`strongroom status --stale` shows what any single coordinator knows; if that fails too, \
-             none of those in operator.toml runs or can be reached",
+            "run `strongroom status --stale` to query a single coordinator. If that fails too, no \
+             coordinator in operator.toml is running or reachable",
         ),
         _ => error,
     })?;
-    operator::hear(&client, &brief).await;
-    show(&listing::filled(&client, brief).await?, &arguments, context)
+    operator::hear(client, &brief).await;
+    Ok(listing::filled(client, brief).await?)
 }
 
-fn show(status: &v1::GetStatusResponse, arguments: &StatusArgs, context: &Context) -> Result<()> {
-    let (zone, now) = (context.now.time_zone(), reference_time(status, context));
-    if status.has_policies {
+/// Removes all other clusters and their findings. Findings about the coordinators affect every cluster, and stay.
+pub(super) fn retain_clusters(status: &mut v1::GetStatusResponse, names: &BTreeSet<String>) {
+    let is_kept = |cluster: &v1::Cluster| names.contains(&cluster.name);
+    status.clusters.retain(|row| row.cluster.as_ref().is_some_and(is_kept));
+    status.findings.retain(|row| row.cluster_name.is_empty() || names.contains(&row.cluster_name));
+}
+
+impl View {
+    fn new(
+        mut status: v1::GetStatusResponse,
+        selector: &Selector,
+        context: &Context,
+    ) -> Result<Self> {
+        if !selector.is_empty() {
+            let all = status.clusters.iter().filter_map(|row| row.cluster.clone()).collect();
+            let names = selector.select(all)?.into_iter().map(|cluster| cluster.name).collect();
+            retain_clusters(&mut status, &names);
+        }
+        let (now, skew) = reference_time(&status, context);
         let clusters = status.clusters.iter().filter_map(|row| row.cluster.as_ref());
-        protection::warn(status.level, clusters, context);
+        let gap = protection::gap(status.level, clusters).filter(|_| status.has_policies);
+        let status = StatusView::from(&status);
+        let mut standing = Standing::of(&status, context.now.time_zone(), now);
+        if !selector.is_empty() {
+            standing.summary += &format!(" (selector: {selector})");
+        }
+        Ok(Self { standing, status, now, warnings: skew.into_iter().chain(gap).collect() })
     }
-    let status = StatusView::from(status);
-    let view = View { standing: Standing::of(&status, zone, now), status };
-    context.screen.show(&view, |View { standing, status }| {
-        standing.describe(arguments.all) + "\n" + &status.describe(zone, now, arguments.all)
-    })
+
+    fn describe(&self, all: bool, context: &Context) -> String {
+        let tables = self.status.describe(context.now.time_zone(), self.now, all);
+        tables + "\n" + &self.standing.describe(all)
+    }
+
+    fn show(&self, all: bool, context: &Context) -> Result<()> {
+        show_with_warnings(
+            &context.screen,
+            self,
+            |view| view.describe(all, context),
+            &self.warnings,
+        )
+    }
 }
 
-/// The time that ages are measured from: the coordinators' clock, which also dates the backups.
-fn reference_time(status: &v1::GetStatusResponse, context: &Context) -> LogTime {
+/// The time that ages are measured from: the coordinators' clock, which also dates the backups. Also returns a
+/// warning if this machine's clock differs from it.
+pub(super) fn reference_time(
+    status: &v1::GetStatusResponse,
+    context: &Context,
+) -> (LogTime, Option<String>) {
     let (local, fleet) = (context.log_now(), LogTime::from_millis(status.clock_ms));
     if status.clock_ms == 0 {
-        return local;
+        return (local, None);
     }
     let (earlier, later) = (local.min(fleet), local.max(fleet));
-    if later.millis_since(earlier) > CLOCK_SKEW_MAX_MS {
-        context.screen.note(&format!(
-            "warning: this machine's clock is {} {} the coordinators' clocks; ages are measured by theirs. \
+    let warning = (later.millis_since(earlier) > CLOCK_SKEW_MAX_MS).then(|| {
+        format!(
+            "this machine's clock is {} {} the coordinators' clocks; ages are measured by theirs. \
              Correct the clock that is wrong",
             when::age(earlier, later),
             if local > fleet { "ahead of" } else { "behind" }
-        ));
-    }
-    fleet
+        )
+    });
+    (fleet, warning)
 }
 
 /// The fleet's answer; or, as the outer error, who does not answer where that makes waiting useless.
@@ -98,7 +185,7 @@ async fn soon(
     client: &FleetClient,
     arguments: &StatusArgs,
     context: &Context,
-) -> Result<Result<v1::GetStatusResponse>> {
+) -> std::result::Result<Result<v1::GetStatusResponse>, Failure> {
     let mut asked = std::pin::pin!(listing::brief(client, arguments.stale));
     let verdict = tokio::select! {
         biased;
@@ -115,17 +202,20 @@ async fn soon(
             });
         }
         Verdict::Slow { who } => {
-            context.screen.note(&format!("{who}; still waiting"));
+            if !arguments.watch {
+                context.screen.note(&format!("{who}; still waiting"));
+            }
             return Ok(asked.await);
         }
         Verdict::NoMajority { who, alone } => (who, alone),
     };
-    let mut remedy =
-        "start them (`systemctl start strongroom-coordinator` on their hosts) and see that \
-                      they are reached, then `strongroom status --wait`; where they are lost: \
-                      docs/operations/"
-            .to_owned();
-    remedy.push_str(if alone.is_some() { "majority-lost.md" } else { "all-lost.md" });
+    let mut remedy = format!(
+        "start the coordinators (`systemctl start strongroom-coordinator` on their hosts), check that \
+         they are reachable, then run `strongroom status --wait`. If they are lost, follow \
+         docs/operations/{}.md",
+        if alone.is_some() { "majority-lost" } else { "all-lost" }
+    );
+    let mut partial = None;
     if let Some(alone) = alone {
         if arguments.stale {
             client.turn_to(&alone.address);
@@ -134,9 +224,9 @@ async fn soon(
         // Programs get no answer that they did not ask for.
         let lists = tokio::time::timeout(LISTS_IN, listing::filled(&alone.client, alone.status));
         match context.screen.is_json() {
-            false if let Ok(Ok(status)) = lists.await => show(&status, arguments, context)?,
-            _ => remedy.push_str("; `strongroom status --stale` shows what one of them knows"),
+            false if let Ok(Ok(status)) = lists.await => partial = Some(Box::new(status)),
+            _ => remedy.push_str(". To query one coordinator, run `strongroom status --stale`"),
         }
     }
-    Err(CliError::new(Code::Unavailable, who).with_remedy(remedy))
+    Err(Failure { error: CliError::new(Code::Unavailable, who).with_remedy(remedy), partial })
 }

@@ -11,6 +11,8 @@ use super::{id, time};
 use crate::output::Rows;
 use crate::when;
 
+pub(super) const NO_CLUSTERS: &str = "no clusters are enrolled: run `strongroom cluster enroll NAME` to create a token for an agent\n";
+
 /// A workload cluster.
 #[derive(Debug, Clone, Serialize)]
 pub struct ClusterView {
@@ -92,26 +94,27 @@ pub fn revoked_line(names: &[&str]) -> Option<String> {
         names => (plain(&names.join(", ")), "NAME".to_owned()),
     };
     Some(format!(
-        "revoked: {names}. No new points come; `strongroom cluster enroll {one} --again` lets an agent in again"
+        "revoked: {names}. No new backups are accepted until you run `strongroom cluster enroll {one} --again`"
     ))
 }
 
 impl ClusterView {
-    /// In a table.
-    pub(super) fn state(&self) -> &'static str {
-        match (self.revoked, self.agent_has_stopped()) {
-            (true, _) => "revoked",
-            (false, true) => "stopped",
-            (false, false) => "-",
+    /// The state of the agent in one word, or `-` if it is unknown.
+    pub(crate) fn state(&self) -> &'static str {
+        match &self.agent {
+            _ if self.revoked => "revoked",
+            Some(agent) if agent.stopped => "stopped",
+            Some(agent) if agent.last_seen.is_some() => "running",
+            _ => "-",
         }
     }
 
-    pub(super) fn agent_has_stopped(&self) -> bool {
+    pub(crate) fn agent_has_stopped(&self) -> bool {
         self.agent.as_ref().is_some_and(|agent| agent.stopped)
     }
 
     /// How long ago the agent was last seen, for a table.
-    pub(super) fn last_seen(&self) -> String {
+    pub(crate) fn last_seen(&self) -> String {
         match self.agent.as_ref().filter(|agent| agent.last_seen.is_some()) {
             Some(agent) => when::age(LogTime::ZERO, LogTime::from_millis(agent.silent_ms)),
             None => "-".to_owned(),
@@ -119,7 +122,7 @@ impl ClusterView {
     }
 
     /// The agent's version, for a table.
-    pub(super) fn agent_version(&self) -> String {
+    pub(crate) fn agent_version(&self) -> String {
         let version = self.agent.as_ref().and_then(|agent| agent.version.clone());
         version.unwrap_or_else(|| if self.epoch == 0 { "-" } else { "unknown" }.to_owned())
     }
@@ -128,17 +131,21 @@ impl ClusterView {
 /// Clusters as a table.
 #[must_use]
 pub fn cluster_rows(clusters: &[ClusterView]) -> String {
+    if clusters.is_empty() {
+        return NO_CLUSTERS.to_owned();
+    }
     let mut rows = Rows::new(&[
         "NAME",
-        "NEWEST POINT",
-        "STATE",
-        "SEEN",
+        "LAST BACKUP",
         "AGENT",
+        "SEEN",
+        "VERSION",
         "EPOCH",
         "LABELS",
         "SIGNING KEY",
         "ID",
-    ]);
+    ])
+    .wide_only(&["EPOCH", "SIGNING KEY", "ID"]);
     for cluster in clusters {
         let labels: Vec<String> = cluster.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
         rows.push([

@@ -8,8 +8,9 @@ use proto::v1;
 use proto_types::LogTime;
 use serde::Serialize;
 
+use super::cluster::NO_CLUSTERS;
 use super::{ClusterView, PointView, revoked_line, size, time};
-use crate::output::{Rows, count};
+use crate::output::{Rows, count, is_wide};
 use crate::when;
 
 /// Rows of clusters that leave room on a screen for what stands above them.
@@ -82,10 +83,14 @@ impl FindingView {
     }
 }
 
-/// Findings as a table; each row has what `finding clear` needs.
+/// Findings as a table, worst last. Each row has the values that `finding clear` needs.
 #[must_use]
 pub fn finding_rows(findings: &[FindingView], zone: &TimeZone) -> String {
-    let mut rows = Rows::new(&["SEVERITY", "KIND", "OF", "SUBJECT", "SINCE", "WHAT", "HELP"]);
+    let mut rows = Rows::new(&["SEVERITY", "KIND", "SCOPE", "SUBJECT", "SINCE", "MESSAGE", "HELP"]);
+    let mut findings: Vec<&FindingView> = findings.iter().collect();
+    findings.sort_by_cached_key(|finding| {
+        (finding.severity == "critical", finding.severity == "warning", finding.of())
+    });
     for finding in findings {
         rows.push([
             finding.severity.to_owned(),
@@ -177,12 +182,11 @@ impl ChangeView {
     fn describe(&self) -> String {
         let voters: Vec<String> = self.voters.iter().map(ToString::to_string).collect();
         let waits = match (self.sealed, self.bundles_waited_for) {
-            (true, _) => "is being made".to_owned(),
-            (false, 0) => "waits until the log is caught up".to_owned(),
-            (false, 1) => "waits for 1 bundle".to_owned(),
-            (false, n) => format!("waits for {n} bundles"),
+            (true, _) => "committing".to_owned(),
+            (false, 0) => "waiting for the log to catch up".to_owned(),
+            (false, n) => format!("waiting for {} to be replicated", count(n, "bundle")),
         };
-        format!("voters change to {}: {waits}\n", voters.join(", "))
+        format!("changing the voters to {}: {waits}\n", voters.join(", "))
     }
 }
 
@@ -310,14 +314,14 @@ fn node_view(node: &v1::NodeStatus, end: u64) -> NodeView {
 
 /// When a node's disk has no bytes or no inodes left, where that is in sight.
 fn disk_line(node: &NodeView) -> Option<String> {
-    let bytes = node.disk_bytes_end_in_ms.map(|ms| (ms, "is full"));
-    let inodes = node.disk_inodes_end_in_ms.map(|ms| (ms, "has no inodes left"));
+    let bytes = node.disk_bytes_end_in_ms.map(|ms| (ms, "will be full"));
+    let inodes = node.disk_inodes_end_in_ms.map(|ms| (ms, "will run out of inodes"));
     let (ms, what) = bytes.into_iter().chain(inodes).min()?;
     let time = match ms / 86_400_000 {
         0 => "within a day".to_owned(),
         days => format!("in about {}", count(days, "day")),
     };
-    Some(format!("the disk of node {} {what} {time}, if it goes on like this\n", node.node_id))
+    Some(format!("at the current rate, the disk of node {} {what} {time}\n", node.node_id))
 }
 
 /// A duration of microseconds; none is a dash.
@@ -347,6 +351,35 @@ fn cluster_status(status: &v1::ClusterStatus) -> ClusterStatusView {
 }
 
 impl StatusView {
+    /// The facts that `status --watch` reports a change of. Ages, log positions and disk figures change all the time.
+    #[must_use]
+    pub fn watched_facts(&self) -> serde_json::Value {
+        let nodes = self
+            .nodes
+            .iter()
+            .map(|node| (node.node_id, &node.address, node.reachable, node.voter, node.level_max));
+        let clusters = self.clusters.iter().map(|status| {
+            let ClusterStatusView { cluster, newest, points, .. } = status;
+            let newest = newest.as_ref().map(|point| (point.sequence, point.condition()));
+            (
+                &cluster.name,
+                &cluster.labels,
+                cluster.state(),
+                cluster.agent_version(),
+                newest,
+                points,
+            )
+        });
+        let findings = self.findings.iter().map(|finding| (finding.name(), finding.severity));
+        serde_json::json!([
+            (self.leader_id, self.level, self.restoring, &self.time_frozen_since),
+            self.change.as_ref().map(|change| &change.voters),
+            nodes.collect::<Vec<_>>(),
+            clusters.collect::<Vec<_>>(),
+            findings.collect::<Vec<_>>(),
+        ])
+    }
+
     /// The fleet, its coordinators and its clusters for people; with `all` however many those are.
     ///
     /// `now` is wall-clock time: the log's own time stands still while nothing is committed,
@@ -359,27 +392,30 @@ impl StatusView {
                 let name = self.nodes.iter().find(|node| node.node_id == leader);
                 name.map_or_else(|| format!("node {leader}"), |node| plain(&node.name))
             }
-            None => "none: a majority of the coordinators must run".to_owned(),
+            None => "none (electing a leader needs a quorum)".to_owned(),
         };
-        let mut text = format!(
-            "fleet        {} ({})\nleader       {leader}, term {}\nrecovery key {}\n",
-            plain(&self.fleet),
-            self.fleet_id,
-            self.term,
-            self.recovery_key_fingerprint
-        );
-        if self.generation > 0 {
+        let fleet = plain(&self.fleet);
+        let mut text = match is_wide() {
+            false => format!("fleet        {fleet}\nleader       {leader}\n"),
+            true => format!(
+                "fleet        {fleet} ({})\nleader       {leader}, term {}, log index {}\nrecovery key {}\n",
+                self.fleet_id, self.term, self.log_index, self.recovery_key_fingerprint
+            ),
+        };
+        if self.generation > 0 && is_wide() {
             text.push_str(&format!("generation   {}\n", self.generation));
         }
         if self.restoring {
-            text.push_str("restoring    a snapshot is being restored into this fleet\n");
+            text.push_str("restoring    a coordinator snapshot is being restored\n");
         }
         text.push_str(&self.level_line());
         if let Some(since) = &self.time_frozen_since {
-            text.push_str(&format!("time         frozen since {since}: the clocks jumped\n"));
+            text.push_str(&format!(
+                "time         frozen since {since} because the clocks jumped\n"
+            ));
         }
         if self.stale {
-            text.push_str("stale        not confirmed by a majority\n");
+            text.push_str("stale        not confirmed by a quorum\n");
         }
         text.push('\n');
         text.push_str(&self.node_rows());
@@ -394,10 +430,14 @@ impl StatusView {
         let holding = self.nodes.iter().filter(|node| node.level_max <= self.level);
         let names: Vec<String> = holding.map(|node| plain(&node.name)).collect();
         if highest <= self.level || names.is_empty() {
-            return format!("level        {}\n", self.level);
+            return if is_wide() {
+                format!("level        {}\n", self.level)
+            } else {
+                String::new()
+            };
         }
         format!(
-            "level        {}, {highest} once these are upgraded: {}\n",
+            "level        {} (feature level {highest} needs an upgrade of: {})\n",
             self.level,
             names.join(", ")
         )
@@ -413,17 +453,18 @@ impl StatusView {
             "STATE",
             "LAG",
             "BUNDLES",
-            "HELD",
+            "STORED",
             "MISSING",
             "DISK FREE",
             "LOG SYNC",
             "CLOCK",
             "LEVEL",
-        ]);
+        ])
+        .wide_only(&["LAG", "BUNDLES", "LOG SYNC", "CLOCK", "LEVEL"]);
         for node in &self.nodes {
             let state = match (node.reachable, node.leader, node.voter) {
                 (false, _, true) => "unreachable",
-                (false, _, false) => "unreachable, no vote",
+                (false, _, false) => "unreachable learner",
                 (true, true, _) => "leader",
                 (true, false, true) => "follower",
                 (true, false, false) => "learner",
@@ -460,48 +501,50 @@ impl StatusView {
         if absent == 0 {
             return String::new();
         }
-        let does = if absent == 1 { "does" } else { "do" };
+        let verb = if absent == 1 { "is" } else { "are" };
         let what_next = match (voters - absent).cmp(&(voters / 2 + 1)) {
             Ordering::Greater => "",
-            Ordering::Equal => ": if one more fails, nothing is committed",
-            Ordering::Less => ": nothing is committed until a majority of them runs",
+            Ordering::Equal => ": one more failure loses the quorum",
+            Ordering::Less => ": all writes fail until there is a quorum",
         };
         format!(
-            "{absent} of {} {does} not answer{what_next}\n",
+            "{absent} of {} {verb} unreachable{what_next}\n",
             count(voters as u64, "coordinator")
         )
     }
 
     fn cluster_rows(&self, zone: &TimeZone, now: LogTime, all: bool) -> String {
         if self.restoring && self.clusters.is_empty() {
-            return "no clusters until `strongroom snapshot restore` is done\n".to_owned();
+            return "no clusters until `strongroom snapshot restore` finishes\n".to_owned();
         }
         if self.clusters.is_empty() {
-            return "no cluster is enrolled: `strongroom cluster enroll NAME` makes a token for its agent\n".to_owned();
+            return NO_CLUSTERS.to_owned();
         }
         let mut rows = Rows::new(&[
             "CLUSTER",
-            "NEWEST POINT",
+            "LAST BACKUP",
             "COMMITTED",
             "AGE",
-            "PROOF",
-            "STATE",
-            "SEEN",
+            "STATUS",
             "AGENT",
-            "POINTS",
+            "SEEN",
+            "VERSION",
+            "BACKUPS",
             "STORED",
-        ]);
+        ])
+        .wide_only(&["COMMITTED"]);
         let mut shown: Vec<&ClusterStatusView> = self.clusters.iter().collect();
         shown.sort_by_key(|status| &status.cluster.name);
         let mut cut = String::new();
         if !all && shown.len() > CLUSTERS_SHOWN_MAX {
             cut = format!(
-                "these are the {CLUSTERS_SHOWN_MAX} of {} clusters whose proved points are oldest: \
-                 `strongroom status --all` shows all\n",
+                "showing the {CLUSTERS_SHOWN_MAX} of {} clusters that have gone longest without a complete \
+                 backup; use --all to list all\n",
                 shown.len()
             );
             shown.sort_by_key(|status| (status.cluster.revoked, status.good_ms()));
             shown.truncate(CLUSTERS_SHOWN_MAX);
+            shown.reverse();
         }
         for status in shown {
             let newest = match &status.newest {
@@ -688,10 +731,9 @@ mod tests {
         };
         assert!(cells("coordinator-2").contains(&"follower".to_owned()), "{text}");
         let lost = cells("coordinator-3");
-        assert_eq!(lost.iter().filter(|cell| *cell == "?").count(), 7, "{text}");
+        assert_eq!(lost.iter().filter(|cell| *cell == "?").count(), 2, "{text}");
         assert!(text.contains("leader       coordinator-1"), "{text}");
-        let absent =
-            "1 of 3 coordinators does not answer: if one more fails, nothing is committed\n";
+        let absent = "1 of 3 coordinators is unreachable: one more failure loses the quorum\n";
         assert!(text.contains(absent), "{text}");
     }
 }

@@ -8,7 +8,7 @@ use proto_types::LogTime;
 use serde::Serialize;
 
 use super::{id, size, time};
-use crate::output::{Rows, count};
+use crate::output::{Rows, count, is_wide};
 use crate::when;
 
 /// A recovery point.
@@ -185,6 +185,16 @@ impl From<&PointInfo> for PointView {
     }
 }
 
+/// The displayed word for a source's `state` in JSON.
+#[must_use]
+pub fn status_word(state: &str) -> &'static str {
+    match state {
+        "proved" => "complete",
+        "failed" => "failed",
+        _ => "incomplete",
+    }
+}
+
 impl From<&ProofInfo> for ProofView {
     fn from(proof: &ProofInfo) -> Self {
         let state = match proof.state.as_str() {
@@ -228,31 +238,31 @@ impl PointView {
         match (self.unchanged, self.full) {
             (true, _) => "unchanged",
             (false, true) => "full",
-            (false, false) => "delta",
+            (false, false) => "incremental",
         }
     }
 
-    /// Whether it is proved, in a word.
+    /// The backup's status in one word.
     #[must_use]
-    pub fn proof(&self) -> &'static str {
+    pub fn status(&self) -> &'static str {
         if self.absent_bundles > 0 {
-            "absent"
+            "damaged"
         } else if self.proofs.iter().any(|proof| proof.state == "failed") {
             "failed"
         } else if self.is_unseen() {
-            "unseen"
+            "unchecked"
         } else if self.proved {
-            "proved"
+            "complete"
         } else {
-            "unproved"
+            "incomplete"
         }
     }
 
-    /// Like [`Self::proof`], but a complete backup without any content is `empty`.
+    /// Like [`Self::status`], but a complete backup without any content is `empty`.
     pub fn condition(&self) -> &'static str {
-        match self.proof() {
-            "proved" if self.items == 0 || self.logical_bytes == 0 => "empty",
-            proof => proof,
+        match self.status() {
+            "complete" if self.items == 0 || self.logical_bytes == 0 => "empty",
+            status => status,
         }
     }
 
@@ -268,21 +278,21 @@ impl PointView {
         let committed_ms = LogTime::from_millis(self.committed_ms);
         let committed = when::local(committed_ms, zone);
         let mut facts = vec![
-            ("point", self.point.clone()),
+            ("backup", self.point.clone()),
             ("committed", committed),
-            ("taken", format!("{} by the agent's clock", when::local(taken, zone))),
-            ("form", self.form().to_owned()),
+            ("taken", format!("{} (agent's clock)", when::local(taken, zone))),
+            ("type", self.form().to_owned()),
             ("items", self.items.to_string()),
             ("size", size(self.logical_bytes)),
-            ("added", format!("{} sealed", size(self.added_bytes))),
-            ("proof", self.proof().to_owned()),
-            ("epoch", self.epoch.to_string()),
-            ("manifest", self.manifest.clone().unwrap_or_default()),
+            ("added", format!("{} (encrypted)", size(self.added_bytes))),
+            ("status", self.status().to_owned()),
         ];
-        if let Some(base) = &self.base_manifest {
-            facts.push(("base", base.clone()));
+        if is_wide() {
+            facts.push(("epoch", self.epoch.to_string()));
+            facts.push(("manifest", self.manifest.clone().unwrap_or_default()));
+            facts.extend(self.base_manifest.clone().map(|base| ("base", base)));
+            facts.push(("key bundle", self.key_bundle.clone().unwrap_or_default()));
         }
-        facts.push(("key bundle", self.key_bundle.clone().unwrap_or_default()));
         let mut text: String =
             facts.iter().map(|(name, value)| format!("{name:<11} {}\n", plain(value))).collect();
         if let Some(warning) = times_apart(taken, committed_ms).filter(|_| !self.safety_file) {
@@ -290,25 +300,28 @@ impl PointView {
         }
         if self.absent_bundles > 0 {
             text.push_str(&format!(
-                "{:<11} {} that it needs are on no coordinator: it cannot be restored\n",
-                "absent",
+                "{:<11} this backup cannot be restored: no coordinator has an intact copy of {}\n",
+                "damaged",
                 count(self.absent_bundles, "bundle")
             ));
         }
         if self.bucket_bundles > 0 {
             let seen = match &self.bucket_seen {
-                Some(at) => format!("seen there at {at}"),
-                None => "and no coordinator can look there now: see `strongroom status`".to_owned(),
+                Some(at) => format!("last checked at {at}"),
+                None => {
+                    "unchecked because no coordinator can reach the bucket; run `strongroom status`"
+                        .to_owned()
+                }
             };
             let bundles = count(self.bucket_bundles, "bundle");
             text.push_str(&format!("{:<11} {bundles}, {seen}\n", "bucket"));
         }
         for proof in self.proofs.iter().filter(|proof| proof.state != "proved") {
             let (source, reason) = (plain(&proof.source), plain(&proof.reason));
-            text.push_str(&format!("{:<11} {source}: {reason}\n", proof.state));
+            text.push_str(&format!("{:<11} {source}: {reason}\n", status_word(proof.state)));
         }
-        if !self.bundles.is_empty() {
-            let mut rows = Rows::new(&["KIND", "SIZE", "HELD BY NODES", "BUNDLE"]);
+        if is_wide() && !self.bundles.is_empty() {
+            let mut rows = Rows::new(&["KIND", "SIZE", "STORED ON", "BUNDLE"]);
             let mut bundles: Vec<&BundleView> = self.bundles.iter().collect();
             bundles.sort_by_key(|bundle| &bundle.kind);
             for bundle in bundles {
@@ -317,8 +330,8 @@ impl PointView {
                     bundle.kind.clone(),
                     size(bundle.bytes),
                     match (&holders[..], bundle.in_log) {
-                        ([], _) if bundle.in_bucket => "the bucket".to_owned(),
-                        ([], true) => "a majority".to_owned(),
+                        ([], _) if bundle.in_bucket => "bucket".to_owned(),
+                        ([], true) => "quorum".to_owned(),
                         ([], false) => "-".to_owned(),
                         _ => holders.join(","),
                     },
@@ -345,14 +358,14 @@ pub fn times_apart(taken: LogTime, committed: LogTime) -> Option<String> {
     }
     Some(if early > 0 {
         format!(
-            "taken {} before it was committed: it holds nothing newer, whatever --at says; the \
-             upload took long, or the agent's clock is behind the fleet's",
+            "taken {} before it was committed, so its data is older than the time that --at matches. \
+             Either the upload was slow or the agent's clock is behind the coordinators'",
             when::age(taken, committed)
         )
     } else {
         format!(
-            "taken {} after it was committed: the agent's clock is ahead of the fleet's, or the \
-             fleet's is behind; --at goes by the fleet's",
+            "taken {} after it was committed, so the agent's clock is ahead of the coordinators'. \
+             --at uses the coordinators' time",
             when::age(committed, taken)
         )
     })
@@ -362,7 +375,8 @@ pub fn times_apart(taken: LogTime, committed: LogTime) -> Option<String> {
 #[must_use]
 pub fn point_rows(points: &[PointView], zone: &TimeZone, now: LogTime) -> String {
     let mut rows =
-        Rows::new(&["POINT", "COMMITTED", "AGE", "MANIFEST", "ITEMS", "SIZE", "ADDED", "PROOF"]);
+        Rows::new(&["BACKUP", "COMMITTED", "AGE", "TYPE", "ITEMS", "SIZE", "ADDED", "STATUS"])
+            .wide_only(&["TYPE"]);
     for point in points {
         let committed = LogTime::from_millis(point.committed_ms);
         rows.push([
@@ -373,7 +387,7 @@ pub fn point_rows(points: &[PointView], zone: &TimeZone, now: LogTime) -> String
             point.items.to_string(),
             size(point.logical_bytes),
             size(point.added_bytes),
-            point.proof().to_owned(),
+            point.status().to_owned(),
         ]);
     }
     rows.render()
@@ -422,7 +436,7 @@ mod tests {
         let text = PointView::from(&point(-5000)).describe(&TimeZone::UTC);
         let lines: Vec<&str> = text.lines().skip(1).take(2).collect();
         let committed = "committed   2026-11-21 14:05:30";
-        assert_eq!(lines, [committed, "taken       2026-11-21 14:05:25 by the agent's clock"]);
+        assert_eq!(lines, [committed, "taken       2026-11-21 14:05:25 (agent's clock)"]);
         assert!(!text.contains("\nwarning "), "{text}");
         let text = PointView::from(&point(-60 * MINUTE_MS)).describe(&TimeZone::UTC);
         assert!(text.contains("\nwarning     taken 60min before it was committed"), "{text}");

@@ -107,9 +107,9 @@ impl From<v1::PolicySet> for SetView {
 impl SetView {
     pub(crate) fn describe(&self) -> String {
         if self.policies.is_empty() {
-            return "no policy: every point of every cluster is kept\n".to_owned();
+            return "no retention policy: all backups are kept\n".to_owned();
         }
-        let mut rows = Rows::new(&["POLICY", "FOR", "CLUSTERS", "KEEP", "POINTS AT MOST"]);
+        let mut rows = Rows::new(&["POLICY", "SELECTOR", "CLUSTERS", "KEEP", "MAX BACKUPS"]);
         for policy in &self.policies {
             let term = |term: &TermView| {
                 let is = if term.negated { "!=" } else { "=" };
@@ -127,10 +127,13 @@ impl SetView {
         let unnamed = match self.unnamed_clusters {
             0 => String::new(),
             clusters => {
-                format!("; no policy names {}: all is kept there", count(clusters, "cluster"))
+                format!(
+                    "; all backups are kept for {} that no policy selects",
+                    count(clusters, "cluster")
+                )
             }
         };
-        format!("{}days are those of {}{unnamed}\n", rows.render(), self.time_zone)
+        format!("{}time zone: {}{unnamed}\n", rows.render(), self.time_zone)
     }
 }
 
@@ -163,21 +166,23 @@ impl From<v1::RetentionChange> for ChangeView {
 impl ChangeView {
     pub(crate) fn describe(&self, what: &str, zone: &TimeZone) -> String {
         let withdrawn =
-            self.withdrawn_act.map(|act| format!("withdrawn    act {act}, which waited\n"));
+            self.withdrawn_act.map(|act| format!("withdrawn    pending change {act}\n"));
         let withdrawn = withdrawn.unwrap_or_default();
-        let Some(act) = self.act else { return format!("{withdrawn}counts now   {what}\n") };
+        let Some(act) = self.act else { return format!("{withdrawn}applied      {what}\n") };
         let then = match self.due_ms {
             0 => {
-                format!("another admin says `strongroom pending approve {act}`, and then it waits")
+                format!(
+                    "needs another admin to run `strongroom pending approve {act}`, and takes effect after a delay"
+                )
             }
             due => format!(
-                "it counts from {}, unless somebody says `strongroom pending cancel {act}`",
+                "takes effect at {}, unless an admin runs `strongroom pending cancel {act}`",
                 when::local(LogTime::from_millis(due), zone)
             ),
         };
         format!(
-            "{withdrawn}requested    act {act}: {what}\nIt keeps less, so nothing goes by it yet: \
-             {then}.\nWhere it keeps more, that counts already.\n"
+            "{withdrawn}requested    pending change {act}: {what}\nThis change keeps fewer backups, so it \
+             {then}.\nAny rule that keeps more backups is already in effect.\n"
         )
     }
 }

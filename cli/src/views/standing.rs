@@ -1,4 +1,4 @@
-//! The top of `status`: one sentence on whether every cluster has a good backup, then the problems, worst first.
+//! The end of `status`: the problems, worst last, then one sentence on whether every cluster has a good backup.
 
 use std::collections::BTreeSet;
 
@@ -52,40 +52,43 @@ pub struct Standing {
 impl ClusterStatusView {
     /// When the newest point was committed that is known to be good; `None`: it has none.
     pub(super) fn good_ms(&self) -> Option<u64> {
-        let good = self.newest_proved.as_ref().filter(|point| point.condition() == "proved");
+        let good = self.newest_proved.as_ref().filter(|point| point.condition() == "complete");
         good.map(|point| point.committed_ms)
     }
 }
 
 fn of_cluster(status: &ClusterStatusView, now: LogTime) -> Need {
-    const NOW: &str = "`strongroom backup now` on its agent's host";
-    let is_unseen = status.newest_proved.as_ref().is_some_and(|point| point.proof() == "unseen");
+    const NOW: &str = "`strongroom backup now` on the agent's host";
+    let is_unseen =
+        status.newest_proved.as_ref().is_some_and(|point| point.status() == "unchecked");
     let good = match (&status.newest_proved, status.good_ms()) {
         (Some(point), Some(ms)) => {
             let age = when::age(LogTime::from_millis(ms), now);
-            format!("its last good backup, {}, is {age} old", point.point)
+            format!("the last complete backup, {}, is {age} old", point.point)
         }
         (Some(point), None) if is_unseen => {
-            format!("the coordinators could not check that the bucket has {}", point.point)
+            format!("the coordinators cannot confirm that {} is in the bucket", point.point)
         }
-        _ => "it has no good backup".to_owned(),
+        _ => "no complete backup".to_owned(),
     };
     let (what, help) = match status.newest.as_ref().map(|point| (&point.point, point.condition())) {
-        None => ("it has no backup yet".to_owned(), format!("run {NOW}")),
+        None => ("no backups yet".to_owned(), format!("run {NOW}")),
         Some(_) if is_unseen => {
-            (good, "`strongroom fleet bundles status` shows where its bundles are".to_owned())
+            (good, "run `strongroom fleet bundles status` to check the bucket".to_owned())
         }
         Some((newest, "empty")) => (
             format!("{good}; {newest} is empty"),
-            format!("check that its sources are mounted and have content, then run {NOW}"),
+            format!("check that the sources are mounted and have content, then run {NOW}"),
         ),
-        Some((newest, "absent")) => {
+        Some((newest, "damaged")) => {
             (format!("{good}; {newest} is damaged"), format!("run {NOW} for a new full backup"))
         }
-        Some((_, "proved")) => (good, format!("run {NOW}, and set a schedule in its agent.toml")),
-        Some((newest, proof)) => (
-            format!("{good}; {newest} is {proof}"),
-            format!("`strongroom backup show {newest}` shows why; then run {NOW}"),
+        Some((_, "complete")) => (good, format!("run {NOW}, and set a schedule in agent.toml")),
+        Some((newest, status)) => (
+            format!("{good}; {newest} {}{status}", if status == "failed" { "" } else { "is " }),
+            format!(
+                "run `strongroom backup show {newest}` to see the cause, fix it, then run {NOW}"
+            ),
         ),
     };
     Need {
@@ -100,7 +103,7 @@ fn of_stopped_agent(cluster: &ClusterView) -> Need {
     Need {
         severity: "warning",
         what: format!(
-            "cluster {}: its agent has stopped, and was last seen {} ago",
+            "cluster {}: the agent has stopped and was last seen {} ago",
             cluster.name,
             cluster.last_seen()
         ),
@@ -116,9 +119,9 @@ fn of_node(node: &NodeView, has_majority: bool) -> Need {
         if has_majority { ("warning", "one-disk-lost") } else { ("critical", "majority-lost") };
     Need {
         severity,
-        what: format!("{} at {} does not answer", node.name, node.address),
+        what: format!("coordinator {} at {} is unreachable", node.name, node.address),
         help: format!(
-            "`systemctl status strongroom-coordinator` on its host; if that is gone for good: \
+            "run `systemctl status strongroom-coordinator` on its host; if the host is lost, follow \
              docs/operations/{page}.md"
         ),
         place: (0, node.node_id),
@@ -129,7 +132,9 @@ fn of_finding(finding: &FindingView, zone: &TimeZone) -> Need {
     let since = when::local(LogTime::from_millis(finding.since_ms), zone);
     let help = match finding.remedy.contains("`strongroom ") {
         true => finding.remedy.clone(),
-        false => format!("{}; `strongroom explain {}` says more", finding.remedy, finding.kind),
+        false => {
+            format!("{}; for details, run `strongroom explain {}`", finding.remedy, finding.kind)
+        }
     };
     Need {
         severity: finding.severity,
@@ -151,8 +156,8 @@ pub fn first_names(names: &[String]) -> String {
 /// `suspect` clusters have a recent good backup, but their newest one is empty, damaged or has lost data.
 fn sentence(all: usize, behind: &[String], suspect: &[String], revoked: usize) -> String {
     let mut sentence = match (all, behind) {
-        (0, _) if revoked == 0 => return "no cluster is enrolled".to_owned(),
-        (0, _) => return "every cluster is revoked: none is backed up".to_owned(),
+        (0, _) if revoked == 0 => return "no clusters are enrolled".to_owned(),
+        (0, _) => return "all clusters are revoked, so none is being backed up".to_owned(),
         (1, []) => format!("the only cluster has a {GOOD_BACKUP}"),
         (1, [one]) => format!("the only cluster, {one}, has no {GOOD_BACKUP}"),
         (_, []) => format!("all {all} clusters have a {GOOD_BACKUP}"),
@@ -190,7 +195,7 @@ impl Standing {
             cluster
                 .newest
                 .as_ref()
-                .is_some_and(|point| matches!(point.condition(), "empty" | "absent"))
+                .is_some_and(|point| matches!(point.condition(), "empty" | "damaged"))
         };
         let mut suspect = counted.clone();
         suspect.retain(|cluster| {
@@ -231,35 +236,43 @@ impl Standing {
         );
         let summary = if !has_majority {
             format!(
-                "{there} of {voters} coordinators {}, and {} are needed: nothing is backed up, or \
-                 comes back through the fleet",
-                if there == 1 { "answers" } else { "answer" },
+                "no quorum: {there} of {voters} coordinators {} reachable, and {} are needed. Backups and \
+                 restores through the coordinators are unavailable",
+                if there == 1 { "is" } else { "are" },
                 voters / 2 + 1
             )
         } else if status.restoring {
-            "a snapshot is being restored into this fleet: its clusters come with it".to_owned()
+            "a coordinator snapshot is being restored; its clusters appear when the restore finishes".to_owned()
         } else if status.stale {
-            format!("by what one coordinator alone knows, {said}")
+            format!("according to one coordinator (possibly out of date), {said}")
         } else {
             said
         };
         Self { summary, clusters_behind, clusters_with_loss, needs }
     }
 
-    /// The sentence and the needs for people; with `all` however many they are.
+    /// The problems, worst last, and then the summary: the end of the output cannot scroll away.
     #[must_use]
     pub fn describe(&self, all: bool) -> String {
-        let mut text = format!("{}\n\n", plain(&self.summary));
+        format!("{}\n{}\n", self.describe_needs(all), plain(&self.summary))
+    }
+
+    /// The problems, worst last. Without `all`, only the worst few.
+    #[must_use]
+    pub fn describe_needs(&self, all: bool) -> String {
         if self.needs.is_empty() {
-            return text + "no findings\n";
+            return "no findings\n".to_owned();
         }
         let shown = if all { self.needs.len() } else { self.needs.len().min(SHOWN_MAX) };
-        for Need { severity, what, help, .. } in &self.needs[..shown] {
+        let mut text = match self.needs.len() - shown {
+            0 => String::new(),
+            more => format!(
+                "{} of equal or lower severity: run `strongroom status --all` to list everything\n",
+                count(more as u64, "more problem")
+            ),
+        };
+        for Need { severity, what, help, .. } in self.needs[..shown].iter().rev() {
             text.push_str(&format!("{severity} {}\n  help: {}\n", plain(what), plain(help)));
-        }
-        if shown < self.needs.len() {
-            let more = self.needs.len() - shown;
-            text.push_str(&format!("and {more} more, none worse: `strongroom status --all`\n"));
         }
         text
     }
@@ -307,10 +320,10 @@ mod tests {
     #[test]
     fn the_sentence_counts_only_proved_points_of_less_than_a_day_ago() {
         let fresh = |n: usize| (0..n).map(|n| cluster(&format!("c{n}"), Some(DAY_MS - 1)));
-        assert_eq!(of(Vec::new()).summary, "no cluster is enrolled");
+        assert_eq!(of(Vec::new()).summary, "no clusters are enrolled");
         assert_eq!(
             of(fresh(40).collect()).describe(false),
-            "all 40 clusters have a complete backup from the last 24 hours\n\nno findings\n"
+            "no findings\n\nall 40 clusters have a complete backup from the last 24 hours\n"
         );
 
         let mut unproved = cluster("unproved", Some(3 * DAY_MS));
@@ -332,16 +345,16 @@ mod tests {
         assert_eq!(
             needs,
             [
-                ("critical", "cluster new: it has no backup yet"),
+                ("critical", "cluster new: no backups yet"),
                 (
                     "critical",
-                    "cluster unseen: the coordinators could not check that the bucket has unseen@1"
+                    "cluster unseen: the coordinators cannot confirm that unseen@1 is in the bucket"
                 ),
                 (
                     "warning",
-                    "cluster unproved: its last good backup, unproved@1, is 3d old; unproved@2 is unproved"
+                    "cluster unproved: the last complete backup, unproved@1, is 3d old; unproved@2 is incomplete"
                 ),
-                ("warning", "cluster old: its last good backup, old@1, is 24h old"),
+                ("warning", "cluster old: the last complete backup, old@1, is 24h old"),
             ]
         );
     }
@@ -376,21 +389,24 @@ mod tests {
         let needs = standing(&status).needs;
         let first: Vec<&str> =
             needs.iter().filter_map(|need| need.what.split(' ').next()).collect();
-        assert_eq!(first, ["d", "n3", "cluster", "c", "b", "a"]);
+        assert_eq!(first, ["d", "coordinator", "cluster", "c", "b", "a"]);
         assert!(needs.iter().all(|need| need.help.matches('`').count() >= 2), "{needs:?}");
 
         status.clusters = (0..500).map(|n| cluster(&format!("c{n}"), None)).collect();
         let text = standing(&status).describe(false);
-        assert!(text.lines().count() < 25 && text.contains("and 495 more"), "{text}");
+        assert!(text.lines().count() < 25 && text.starts_with("495 more problems"), "{text}");
+        assert!(text.lines().rev().nth(3).unwrap().starts_with("critical "), "{text}");
         assert_eq!(standing(&status).describe(true).matches("help:").count(), 505);
 
         status.read = Some(v1::ReadInfo { stale: true, ..Default::default() });
         assert!(
-            standing(&status).summary.starts_with("by what one coordinator alone knows, 500 of")
+            standing(&status)
+                .summary
+                .starts_with("according to one coordinator (possibly out of date), 500 of")
         );
         status.nodes[1].reachable = false;
         assert!(
-            standing(&status).summary.starts_with("1 of 3 coordinators answers, and 2 are needed")
+            standing(&status).summary.starts_with("no quorum: 1 of 3 coordinators is reachable")
         );
     }
 

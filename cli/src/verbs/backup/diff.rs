@@ -3,30 +3,38 @@
 use agent::OpenedPoint;
 use agent::history::Told;
 use agent::inspect::{self, ChangedItem, PointDiff, ShownItem};
-use agent::point_store::PointSelector;
 use agent::shown::plain;
 use clap::Args;
-use proto_types::PointName;
 use serde::Serialize;
 
 use super::inspect::{about, shown_path};
 use crate::context::Context;
 use crate::error::Result;
-use crate::verbs::opening::{SeveralKeyArgs, TrustView, point_name};
-use crate::verbs::past::{Fleet, ItemArgs, LineArgs, beneath};
+use crate::verbs::opening::{SeveralKeyArgs, TrustView};
+use crate::verbs::past::{
+    BackupRef, Fleet, ItemArgs, LineArgs, ObjectSelection, ObjectSelectorArgs, backup_id, beneath,
+};
 use crate::verbs::restore::not_proved;
+use crate::views::status_word;
 
 /// Arguments of `backup diff`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Show what changed between backup 12 and the newest backup
+  strongroom backup diff harbour@12 harbour --kek kek.key
+  # Compare one application in two clusters
+  strongroom backup diff harbour quay -n shop -l app=web --kek harbour.key --kek quay.key")]
 pub struct DiffArgs {
-    /// The older point
-    #[arg(value_name = "OLD", value_parser = point_name)]
-    pub old: PointName,
-    /// The newer point, or one of another cluster
-    #[arg(value_name = "NEW", value_parser = point_name)]
-    pub new: PointName,
+    /// The older backup's ID, or a cluster name for its newest backup
+    #[arg(value_name = "OLD", value_parser = BackupRef::parse)]
+    pub old: BackupRef,
+    /// The newer backup's ID, or a cluster name; it can belong to another cluster
+    #[arg(value_name = "NEW", value_parser = BackupRef::parse)]
+    pub new: BackupRef,
     #[command(flatten)]
     items: ItemArgs,
+    #[command(flatten)]
+    labels: ObjectSelectorArgs,
     #[command(flatten)]
     lines: LineArgs,
     #[command(flatten)]
@@ -48,20 +56,22 @@ struct DiffView {
 }
 
 pub(super) async fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
+    let labels = arguments.labels.parse()?;
     let keys = arguments.keys.read()?;
     let fleet = Fleet::connect(context)?;
-    let open = async |name: &PointName| {
-        let which = (name.cluster.as_str(), PointSelector::Sequence(name.sequence));
+    let open = async |name: &BackupRef| {
+        let which = (name.cluster.as_str(), name.selector());
         let opened = fleet.open(which, &keys, context).await;
         match arguments.old.cluster == arguments.new.cluster {
             true => opened,
-            false => opened.map_err(|error| error.during(&format!("opening {name}"))),
+            false => opened
+                .map_err(|error| error.during(&format!("reading the backup of {}", name.cluster))),
         }
     };
     let old = open(&arguments.old).await?;
     let compared = async {
         let new = open(&arguments.new).await?;
-        let view = compare(arguments, [&old, &new], context).await;
+        let view = compare(arguments, labels, [&old, &new], context).await;
         new.store().end().await;
         view
     };
@@ -77,18 +87,12 @@ pub(super) async fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
 
 async fn compare(
     arguments: &DiffArgs,
+    labels: ObjectSelection,
     points: [&OpenedPoint; 2],
     context: &Context,
 ) -> Result<DiffView> {
-    let wanted = arguments.items.all();
-    let [old, new] = [&arguments.old, &arguments.new].map(PointName::to_string);
-    if let Some(error) = arguments.items.unmet(&format!("{old} and {new}"))
-        && !points.iter().flat_map(|point| &point.manifest().items).any(|item| wanted(item))
-    {
-        return Err(error);
-    }
-    let items = points.iter().flat_map(|point| &point.manifest().items);
-    arguments.items.warn_unmatched(&arguments.items.matched_namespaces(items), context);
+    let wanted = arguments.items.choose(labels, &points, context).await?;
+    let [old, new] = points.map(|point| backup_id(point.info()));
     let mut diff = inspect::diff(points, &wanted, arguments.lines.full).await?;
     if arguments.lines.brief {
         diff.changed.iter_mut().for_each(|change| change.told = Told::default());
@@ -96,7 +100,12 @@ async fn compare(
     let mut notes = Vec::new();
     for (name, point) in [&old, &new].into_iter().zip(points) {
         notes.extend(not_proved(point).into_iter().map(|proof| {
-            format!("in {name} the source {} is {}: {}", proof.source, proof.state, proof.reason)
+            format!(
+                "source {} has the status {} in {name}: {}",
+                proof.source,
+                status_word(&proof.state),
+                proof.reason
+            )
         }));
     }
     let [old_trust, trust] = points.map(TrustView::of);
@@ -135,7 +144,7 @@ impl DiffView {
 fn what(change: &ChangedItem) -> String {
     match (&change.old.about, &change.new.about, change.content, change.metadata) {
         (Some(old), Some(new), ..) if old != new && change.told.lines.is_empty() => {
-            plain(&format!("was: {old}; is: {new}"))
+            plain(&format!("{old} -> {new}"))
         }
         _ if !change.compared => "may differ".to_owned(),
         (.., true, true) => "content and attributes".to_owned(),

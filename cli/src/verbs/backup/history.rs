@@ -25,25 +25,37 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::{Rows, count, quoted};
 use crate::verbs::opening::{KeyArgs, PointKey, in_file};
-use crate::verbs::past::{Fleet, ItemArgs, LineArgs, beneath, path_of};
+use crate::verbs::past::{
+    Fleet, ItemArgs, LIST_ITEMS, LineArgs, ObjectSelection, ObjectSelectorArgs, beneath, gaps_note,
+    path_of,
+};
 use crate::verbs::restore::targets;
 use crate::when;
 
 /// Arguments of `backup history`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # List every version of a Secret
+  strongroom backup history secret/db -n shop --cluster harbour --kek kek.key
+  # List the changes to the ConfigMaps of one application
+  strongroom backup history cm -l app=web --cluster harbour --kek kek.key
+  # Search export files for a file
+  strongroom backup history policies/admin.hcl --from monday.srx --from friday.srx --kek kek.key")]
 pub struct HistoryArgs {
-    /// What to look for: an object of Kubernetes, as secret/db, `secret db` or core/Secret/shop/db, or a
-    /// file or directory by its path
+    /// A Kubernetes object (secret/db, `secret db` or core/Secret/shop/db), a kind, or the path of a file
+    /// or directory
     #[arg(value_name = "OBJECT", required = true, num_args = 1..=2)]
     pub object: Vec<String>,
-    /// The cluster whose points are searched [default: the only one there is]
+    /// The cluster whose backups to search; required if there is more than one
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     pub cluster: Option<String>,
-    /// Exported files instead of the fleet; may stand several times. No coordinator is asked
+    /// Search this export file instead of the coordinators; repeatable
     #[arg(long, value_name = "FILE")]
     pub from: Vec<PathBuf>,
     #[command(flatten)]
     items: ItemArgs,
+    #[command(flatten)]
+    labels: ObjectSelectorArgs,
     #[command(flatten)]
     lines: LineArgs,
     #[command(flatten)]
@@ -105,26 +117,28 @@ struct UnreadView {
 }
 
 pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()> {
+    let mut labels = arguments.labels.parse()?;
     let key = arguments.key.read()?;
     let text = arguments.object.join("/");
     let searched = match arguments.from.is_empty() {
-        true => in_points(arguments, &text, key, context).await?,
-        false => in_files(arguments, &text, &key, context).await?,
+        true => in_points(arguments, &text, key, &mut labels, context).await?,
+        false => in_files(arguments, &text, &key, &mut labels, context).await?,
     };
     let Searched { cluster, timeline, .. } = &searched;
-    let found = timeline.stretches();
+    let mut found = timeline.stretches();
     if found.is_empty() {
-        let read = count(timeline.points.len() as u64, "recovery point");
+        let read = count(timeline.points.len() as u64, "backup");
         let unread = match searched.unread.len() {
             0 => String::new(),
-            more => format!(", and {more} more could not be read"),
+            more => format!(" ({more} more could not be read)"),
         };
-        let alike = searched.alike.as_ref().map(|path| format!("; there is {}", plain(path)));
+        let alike = searched.alike.as_ref().map(|path| format!("; did you mean {}?", plain(path)));
         let alike = alike.unwrap_or_default();
-        let words = format!("nothing in {read} of {cluster} is called {text}{unread}{alike}");
-        return Err(CliError::new(Code::NothingMatches, words)
-            .with_remedy("`backup show` lists what a point holds"));
+        let words = format!("{text} not found in {read} of {cluster}{unread}{alike}");
+        return Err(CliError::new(Code::NothingMatches, words).with_remedy(LIST_ITEMS));
     }
+    labels.require_match(&format!("the history of {text}"))?;
+    found.retain(|key, _| labels.contains(key));
     let items = || found.values().map(|stretches| stretches[0].item);
     for term in searched.kinds.split_list(&text) {
         let wanted = arguments.items.called(&term, &searched.kinds);
@@ -196,6 +210,7 @@ async fn in_points(
     arguments: &HistoryArgs,
     text: &str,
     key: PointKey,
+    labels: &mut ObjectSelection,
     context: &Context,
 ) -> Result<Searched> {
     let (fleet, keys) = (Fleet::connect(context)?, [key]);
@@ -221,6 +236,10 @@ async fn in_points(
                 (timeline, unread) = search(&kinds).await?;
             }
         }
+        let versions = timeline.stretches().into_values().flatten();
+        let versions = versions.filter(|version| version.change != Change::Deleted);
+        let versions = versions.map(|version| (&timeline.points[version.first].info, version.item));
+        labels.read(&reader, versions, context).await?;
         let told = lines(&timeline, |_| &reader, &arguments.lines).await?;
         Ok::<_, CliError>((timeline, told, unread, kinds))
     };
@@ -229,7 +248,7 @@ async fn in_points(
     past.opened.store().end().await;
     let (timeline, told, mut unread, kinds) = read?;
     let removed = fleet.take_removed(&cluster, &mut unread).await?.into_iter();
-    let removed = removed.map(|sequence| (sequence, "it was removed meanwhile".to_owned()));
+    let removed = removed.map(|sequence| (sequence, "it was pruned during the search".to_owned()));
     let view = |(sequence, reason)| UnreadView { point: format!("{cluster}@{sequence}"), reason };
     let unread = unread.into_iter().chain(removed).map(view).collect();
     let is_unknown = timeline.steps.is_empty();
@@ -241,7 +260,7 @@ async fn in_points(
 async fn only_cluster(fleet: &Fleet) -> Result<String> {
     match &fleet.clusters().await?[..] {
         [only] => Ok(only.name.clone()),
-        _ => Err(CliError::usage("the cluster is missing").with_remedy("give --cluster NAME")),
+        _ => Err(CliError::usage("no cluster specified").with_remedy("pass --cluster NAME")),
     }
 }
 
@@ -249,6 +268,7 @@ async fn in_files(
     arguments: &HistoryArgs,
     text: &str,
     key: &PointKey,
+    labels: &mut ObjectSelection,
     context: &Context,
 ) -> Result<Searched> {
     let mut all: Vec<(PathBuf, OpenedPoint)> = Vec::new();
@@ -274,8 +294,8 @@ async fn in_files(
     let first = all[0].1.info().clone();
     if let Some((_, other)) = all.iter().find(|(_, other)| other.info().cluster != first.cluster) {
         let (one, other) = (&first.cluster_name, &other.info().cluster_name);
-        let words = format!("the files are of two clusters, {one} and {other}");
-        return Err(CliError::usage(words).with_remedy("give those of one"));
+        let words = format!("the files belong to different clusters, {one} and {other}");
+        return Err(CliError::usage(words).with_remedy("pass files from one cluster only"));
     }
     all.sort_by_key(|(_, opened)| std::cmp::Reverse(opened.info().sequence));
     all.dedup_by_key(|(_, opened)| opened.info().sequence);
@@ -285,7 +305,11 @@ async fn in_files(
         kinds.add_backup(point).await?;
     }
     let kinds = Arc::new(kinds);
-    let mut timeline = Timeline::new(arguments.items.called(text, &kinds));
+    let wanted = arguments.items.called(text, &kinds);
+    for point in &points {
+        labels.read_backup(point, &wanted, context).await?;
+    }
+    let mut timeline = Timeline::new(wanted);
     points.iter().for_each(|point| timeline.add_older(Seen::of(point, &history::everything())));
     let readers: Vec<Reader<'_>> = points.iter().map(Reader::of).collect();
     let told = lines(&timeline, |place| &readers[place], &arguments.lines).await?;
@@ -367,12 +391,12 @@ impl States<'_> {
         let (place, caveat) = match self.ways.of(stretch) {
             WayBack::Proved(place) => (place, None),
             WayBack::Unproved(place, why) => {
-                (place, Some(format!("its source is unproved there: {why}")))
+                (place, Some(format!("the source is incomplete in this backup: {why}")))
             }
             WayBack::Failed(why) => {
                 return (
                     None,
-                    Some(format!("its source has failed in each point that has it so: {why}")),
+                    Some(format!("the source failed in every backup that has this version: {why}")),
                 );
             }
         };
@@ -442,14 +466,14 @@ impl HistoryView {
                 text.push_str(&format!(" ({})", plain(&item.source)));
             }
             text.push('\n');
-            let mut rows = Rows::new(&["SINCE", "WHAT", "POINTS", "SIZE", "BROUGHT BACK BY"]);
+            let mut rows = Rows::new(&["SINCE", "CHANGE", "BACKUPS", "SIZE", "RESTORE COMMAND"]);
             for state in &item.states {
                 let what = match state.change {
-                    Change::Added if state.or_earlier && state.after.is_none() => "there",
+                    Change::Added if state.or_earlier && state.after.is_none() => "present",
                     Change::Added => "added",
                     Change::Changed => "changed",
                     Change::Attributes => "attributes changed",
-                    Change::Sealed => "sealed with new keys",
+                    Change::Sealed => "encrypted with new keys",
                     Change::Deleted => "deleted",
                 };
                 let points = match state.first_point == state.last_point {
@@ -471,14 +495,12 @@ impl HistoryView {
             text.push_str(&rows.render());
             text.push('\n');
         }
-        text.push_str(&format!("{} searched\n", count(self.points as u64, "point")));
+        text.push_str(&format!("{} searched\n", count(self.points as u64, "backup")));
         if self.gaps > 0 {
-            let places = count(self.gaps as u64, "place");
-            let unknown = "what changed and changed back there is not known";
-            text.push_str(&format!("points are missing in {places}: {unknown}\n"));
+            text.push_str(&(gaps_note(self.gaps) + "\n"));
         }
         for unread in &self.unread {
-            text.push_str(&format!("not known of {}: {}\n", unread.point, plain(&unread.reason)));
+            text.push_str(&format!("could not read {}: {}\n", unread.point, plain(&unread.reason)));
         }
         text
     }

@@ -1,6 +1,10 @@
 //! `strongroom backup hold` and `holds`: marks that nobody can delete a recovery point before a date.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
+use jiff::tz::TimeZone;
+use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto::v1::acts_client::ActsClient;
 use proto_types::PointName;
@@ -10,32 +14,44 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::listing;
 use crate::output::Rows;
+use crate::selector::ClusterArgs;
 use crate::verbs::opening::point_name;
 use crate::when::Sense;
 use crate::{operator, views};
 
 /// Arguments of `backup hold`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Keep a backup for 90 days
+  strongroom backup hold harbour@12 --until 90d
+  # Keep a backup until the end of a day
+  strongroom backup hold harbour@12 --until 2030-06-30")]
 pub struct HoldArgs {
-    /// The point, as `backup list` prints it
+    /// The backup ID, such as harbour@12
     #[arg(value_name = "CLUSTER@NUMBER", value_parser = point_name)]
     pub point: PointName,
-    /// How long from now, as in 90d, or until which moment, as in 2027-06-30 (to the end of that day);
-    /// at most ten years, and nothing makes it shorter afterwards
-    #[arg(long, value_name = "TIME|MOMENT")]
+    /// A duration such as 90d, or a date such as 2027-06-30, which includes that day; at most ten years
+    #[arg(long, value_name = "DURATION|TIME")]
     pub until: String,
 }
 
 /// Arguments of `backup holds`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # List all holds
+  strongroom backup holds
+  # List the holds of one cluster
+  strongroom backup holds harbour")]
 pub struct HoldsArgs {
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    #[command(flatten)]
+    clusters: ClusterArgs,
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }
 
 #[derive(Serialize)]
-struct HoldView {
+pub(crate) struct HoldView {
     point: String,
     until: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,7 +72,7 @@ pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> 
         until_ms: until.time.as_millis(),
     };
     let held = client
-        .call("holding the point", |channel| {
+        .call("placing the hold", |channel| {
             let request = request.clone();
             async move { ActsClient::new(channel).hold_point(request).await }
         })
@@ -68,37 +84,49 @@ pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> 
         finding: None,
     };
     context.screen.show(&view, |view| {
-        format!("held         {}, until {}: nobody can delete it before\n", view.point, view.until)
+        format!("held         {}: it cannot be deleted until {}\n", view.point, view.until)
     })
 }
 
 pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    let views: Vec<HoldView> = listing::holds(&client, arguments.stale)
-        .await?
-        .iter()
-        .map(|hold| HoldView {
-            point: format!("{}@{}", hold.cluster, hold.sequence),
-            until: views::time(hold.until_ms),
-            by: Some(hold.by.clone()),
-            finding: Some(hold.finding.clone()).filter(|kind| !kind.is_empty()),
-        })
-        .collect();
-    context.screen.show(&views, |views| {
-        if views.is_empty() {
-            return "nothing is held\n".to_owned();
-        }
-        let mut rows = Rows::new(&["POINT", "UNTIL", "BY"]);
-        for view in views {
-            rows.push([
-                view.point.clone(),
-                match &view.finding {
-                    Some(kind) => format!("the finding {kind} is cleared"),
-                    None => views::local(&view.until, context.now.time_zone()),
-                },
-                view.by.clone().unwrap_or_default(),
-            ]);
-        }
-        rows.render()
-    })
+    let names = arguments.clusters.names(&client, arguments.stale).await?;
+    let views = holds(&client, names.as_ref(), arguments.stale).await?;
+    context.screen.show(&views, |views| hold_rows(views, context.now.time_zone()))
+}
+
+/// The holds of these clusters, or of all, sorted by backup ID.
+pub(crate) async fn holds(
+    client: &FleetClient,
+    names: Option<&BTreeSet<String>>,
+    stale: bool,
+) -> Result<Vec<HoldView>> {
+    let mut holds = listing::holds(client, stale).await?;
+    holds.retain(|hold| names.is_none_or(|names| names.contains(&hold.cluster)));
+    holds.sort_by(|one, other| (&one.cluster, one.sequence).cmp(&(&other.cluster, other.sequence)));
+    let view = |hold: v1::HeldPoint| HoldView {
+        point: format!("{}@{}", hold.cluster, hold.sequence),
+        until: views::time(hold.until_ms),
+        by: Some(hold.by),
+        finding: Some(hold.finding).filter(|kind| !kind.is_empty()),
+    };
+    Ok(holds.into_iter().map(view).collect())
+}
+
+pub(crate) fn hold_rows(views: &[HoldView], zone: &TimeZone) -> String {
+    if views.is_empty() {
+        return "no holds\n".to_owned();
+    }
+    let mut rows = Rows::new(&["BACKUP", "UNTIL", "BY"]);
+    for view in views {
+        rows.push([
+            view.point.clone(),
+            match &view.finding {
+                Some(kind) => format!("the finding {kind} is cleared"),
+                None => views::local(&view.until, zone),
+            },
+            view.by.clone().unwrap_or_default(),
+        ]);
+    }
+    rows.render()
 }

@@ -74,24 +74,27 @@ impl Lost<'_> {
         if let Some(item) = here.items.iter().next().or_else(alike) {
             let path = plain(&path_of(item));
             if self.is_by_label && is_called_so {
-                let words = format!("{}; it has {path}, with other labels", error.message());
+                let words = format!(
+                    "{}; the backup contains {path}, but its labels do not match",
+                    error.message()
+                );
                 return CliError::new(error.code(), words);
             }
-            let words = format!("{}; it has {path}", error.message());
-            let remedy = format!("--include {} names it", quoted(&pattern(item, info)));
+            let words = format!("{}; the backup contains {path}", error.message());
+            let remedy = format!("to restore it, pass --include {}", quoted(&pattern(item, info)));
             return CliError::new(error.code(), words).with_remedy(remedy);
         }
         if self.is_file {
             return error.with_remedy(
-                "a file holds one point: `strongroom backup history OBJECT` searches those of the fleet, \
-                 or several files with --from",
+                "an export file contains one backup. To search all backups, run `strongroom backup history OBJECT`; \
+                 to search several files, repeat --from",
             );
         }
         let found = search(self.opened, self.key, 0, (&self.wanted, Until::Found), context);
         let history = match found.await {
             Ok(history) => history,
             Err(failed) => {
-                context.screen.warn(&format!("other points were not searched: {failed}"));
+                context.screen.warn(&format!("could not search the other backups: {failed}"));
                 return error;
             }
         };
@@ -106,7 +109,7 @@ impl Lost<'_> {
             if let Some(item) = items.iter().find(is_here) {
                 let (path, source) = (plain(&path_of(item)), plain(&item.key.source));
                 let words = format!(
-                    "{}; it has {path} in the source {source}, which another option leaves out",
+                    "{}; the backup contains {path} in source {source}, but another flag excludes it",
                     error.message()
                 );
                 return CliError::new(error.code(), words);
@@ -121,8 +124,8 @@ impl Lost<'_> {
                 ));
             }
             let others = match (history.unread.len(), history.seen.len()) {
-                (0, _) => format!("no other recovery point of {cluster} has it either"),
-                (_, seen) => format!("it is in none of the {seen} that were read"),
+                (0, _) => format!("no other backup of {cluster} contains it either"),
+                (_, seen) => format!("it is in none of the {seen} backups that were read"),
             };
             let words = format!("{}; {others}{unread}", error.message());
             return CliError::new(error.code(), words);
@@ -133,17 +136,17 @@ impl Lost<'_> {
             number => format!(" (and {} more)", number - 1),
         };
         let words = format!(
-            "{}; {}{more}{} is in {cluster}@{}, of {}: give --point {cluster}@{}",
+            "{}; {}{more}{} is in {cluster}@{}, committed {}: pass --point {cluster}@{}",
             error.message(),
             plain(&path),
-            if self.is_by_label { ", whatever its labels," } else { "" },
+            if self.is_by_label { " (labels not checked)" } else { "" },
             seen.info.sequence,
             when::local(seen.info.committed_ms, context.now.time_zone()),
             seen.info.sequence,
         );
         let remedy = format!(
-            "`strongroom backup history {} --cluster {cluster}`, with the same key, prints when it \
-             changed, and what brings back each state",
+            "to list its versions and the command that restores each, run \
+             `strongroom backup history {} --cluster {cluster}` with the same key",
             quoted(&path)
         );
         CliError::new(error.code(), words).with_remedy(remedy)

@@ -19,23 +19,28 @@ use crate::views::PointView;
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct AgentArgs {
-    /// The agent's local socket
+    /// Path to the agent's Unix socket
     #[arg(long, env = "STRONGROOM_SOCKET", value_name = "PATH")]
     pub socket: Option<PathBuf>,
-    /// The agent's config file, which names the socket
+    /// The agent's config file, from which the socket path is read
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
 }
 
 /// Arguments of `backup now`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Take a backup on the agent's host
+  strongroom backup now --config /etc/strongroom/agent.toml
+  # Upload everything again, at a limited rate
+  strongroom backup now --config /etc/strongroom/agent.toml --full --limit-rate 16MiB")]
 pub struct NowArgs {
     #[command(flatten)]
     agent: AgentArgs,
-    /// Upload at most this much per second, as 16MiB [default: as the agent is configured]
+    /// Maximum upload rate per second, such as 16MiB [default: the agent's setting]
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     pub limit_rate: Option<u64>,
-    /// Seal and send everything anew, with a full manifest
+    /// Take a full backup: encrypt and upload all data again
     #[arg(long)]
     pub full: bool,
 }
@@ -52,42 +57,42 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
     let socket = match (arguments.agent.socket, &arguments.agent.config) {
         (Some(socket), _) => socket,
         (None, Some(config)) => agent::config::Config::load(config)?.socket,
-        (None, None) => return Err(CliError::usage("give --socket or --config")),
+        (None, None) => return Err(CliError::usage("pass --socket or --config")),
     };
     let request = v1::BackupNowRequest {
         limit_bytes_per_second: arguments.limit_rate.unwrap_or(0),
         full: arguments.full,
     };
     context.if_interrupted(
-        "interrupted: a backup that the agent has begun goes on; `strongroom backup list` shows its point",
+        "interrupted: if the agent has started the backup, it continues. Check with `strongroom backup list`",
     )?;
     let (point, incomplete, unconfirmed) = take(&socket, request, context).await?;
     if unconfirmed {
         context.screen.warn(
-            "unconfirmed. One coordinator acknowledged the point, and no second one of agent.toml \
-             answered the agent: `strongroom backup list` shows whether the fleet has it",
+            "the backup is unconfirmed: one coordinator acknowledged it, but the agent could not reach a \
+             second one from agent.toml. Check that `strongroom backup list` shows it",
         );
     }
     let view = PointView::from(&point);
     context.screen.show(&NowView { point: &view, unconfirmed }, |_| {
         let what = match view.form() {
             "unchanged" => "nothing changed".to_owned(),
-            form => format!("{form} manifest, {} sealed added", ByteCount::new(view.added_bytes)),
+            form => format!("{form}, {} added", ByteCount::new(view.added_bytes)),
         };
         format!(
             "{} committed: {}, {}, {what}, {}\n",
             view.point,
             count(view.items, "item"),
             ByteCount::new(view.logical_bytes),
-            view.proof()
+            view.status()
         )
     })?;
     if incomplete.is_empty() {
         return Ok(());
     }
-    let words = format!("{} is committed, and it is not whole: {incomplete}", view.point);
+    let words = format!("{} was committed, but is not complete: {incomplete}", view.point);
     Err(CliError::new(Code::Partial, words).with_remedy(
-        "skipped.txt in the agent's directory names what is missing and why; all else is backed up",
+        "skipped.txt in the agent's directory lists the missing items and the reasons; everything else was backed up",
     ))
 }
 
@@ -101,8 +106,8 @@ pub(crate) async fn take(
     // The agent of this machine, and no coordinator, is what does not answer.
     let channel = proto::channel::unix_channel(socket).await.map_err(|error| {
         CliError::from(error).with_remedy(
-            "see that the agent runs, and that --config names its agent.toml: `socket` there says where it \
-             listens, `agent.sock` in its state_dir without that",
+            "check that the agent is running and that --config is its agent.toml. The agent listens on the \
+             path in `socket`, by default `agent.sock` in its `state_dir`",
         )
     })?;
     let answer = LocalAgentClient::new(channel).backup_now(request).await;
@@ -115,8 +120,11 @@ pub(crate) async fn take(
         if waits == progress.waits_for.is_empty() {
             waits = !waits;
             let line = match waits {
-                true => format!("the agent waits, and goes on by itself: {}", progress.waits_for),
-                false => "the agent goes on".to_owned(),
+                true => format!(
+                    "the agent is waiting and will resume automatically: {}",
+                    progress.waits_for
+                ),
+                false => "the agent has resumed".to_owned(),
             };
             bar.suspend(|| context.screen.note(&line));
         }
@@ -129,8 +137,8 @@ pub(crate) async fn take(
 }
 
 fn agent_ended() -> CliError {
-    CliError::new(Code::Unavailable, "the agent ended before the backup was acknowledged")
-        .with_remedy("see its log; start it again and repeat the backup")
+    CliError::new(Code::Unavailable, "the agent exited before the backup was committed")
+        .with_remedy("check the agent's log, restart it, and run the backup again")
 }
 
 /// No coordinator has to do with an agent that ends, or with a source that does not answer or refuses it.
@@ -143,9 +151,8 @@ fn failed(status: tonic::Status) -> CliError {
     let is_of_server =
         matches!(error.code(), Code::Unavailable | Code::PermissionDenied | Code::InvalidConfig);
     match is_of_server && error.message().starts_with("cannot read the source") {
-        true => {
-            error.with_remedy("mend that at the source; `strongroom finding list` says what helps")
-        }
+        true => error
+            .with_remedy("fix the problem at the source; `strongroom finding list` suggests how"),
         false => error,
     }
 }

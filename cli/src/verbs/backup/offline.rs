@@ -24,15 +24,14 @@ use crate::{progress, when};
 /// Which points, where none is named.
 #[derive(Debug, Args)]
 pub struct ChoiceArgs {
-    /// The point, or a cluster for its newest one; with --offline its newest complete one [default with --offline:
-    /// that of every cluster]
+    /// A backup ID, or a cluster name for its newest backup. With --offline, the newest backup whose bundles
+    /// are all on that disk [default with --offline: every cluster]
     #[arg(value_name = "CLUSTER[@NUMBER]")]
     pub cluster: Option<String>,
-    /// The newest one committed at or before this moment, instead of the newest of all; a day alone: at
-    /// its end
+    /// Export the newest backup committed at or before this time; a date alone means the end of that day
     #[arg(long, value_name = "TIME", conflicts_with_all = ["point", "all"])]
     pub at: Option<String>,
-    /// With --offline: every point that is complete there
+    /// With --offline, export every backup whose bundles are all on that disk
     #[arg(long, requires = "offline", conflicts_with = "point")]
     pub all: bool,
 }
@@ -131,7 +130,7 @@ pub(super) async fn export(
     }
     context.screen.show(&view, OfflineView::describe)?;
     if let Some(at) = at.filter(|_| view.exported.is_empty() && view.incomplete.is_empty()) {
-        let words = format!("no cluster has a recovery point at or before {}", at.said);
+        let words = format!("no cluster has a backup at or before {}", at.said);
         return Err(CliError::new(Code::PointNotFound, words));
     }
     if unanswered.is_empty() {
@@ -140,12 +139,12 @@ pub(super) async fn export(
     Err(CliError::new(
         Code::BundleNotFound,
         format!(
-            "nothing complete to export for {}: this coordinator lacks bundles of it",
+            "cannot export {}: bundles are missing from this data directory",
             unanswered.join(", ")
         ),
     )
     .with_remedy(
-        "try the data directory of another coordinator, or an older point with --at or --all",
+        "try the data directory of another coordinator, or an older backup with --at or --all",
     ))
 }
 
@@ -180,7 +179,8 @@ impl Into {
         if is_one && !out.is_dir() {
             return Ok(Self::File(out));
         }
-        std::fs::create_dir_all(&out).map_err(|e| CliError::io("make the directory", &out, &e))?;
+        std::fs::create_dir_all(&out)
+            .map_err(|e| CliError::io("create the directory", &out, &e))?;
         Ok(Self::Directory(out))
     }
 
@@ -274,7 +274,7 @@ impl OfflineView {
 
     fn describe(&self) -> String {
         let mut text = format!(
-            "{}: coordinator {} of fleet {}, nothing in it newer than {}\n",
+            "{}: coordinator {} of fleet {}, last updated at {}\n",
             shown::path(&self.data_dir),
             self.node_id,
             shown::plain(&self.fleet),
@@ -282,7 +282,7 @@ impl OfflineView {
         );
         for point in &self.exported {
             text.push_str(&format!(
-                "exported {} of {} to {} ({}, {}, read back and verified)\n",
+                "exported {} (committed {}) to {} ({}, {}, read back and verified)\n",
                 shown::plain(&point.point),
                 point.committed_local,
                 shown::path(&point.file),
@@ -290,18 +290,20 @@ impl OfflineView {
                 count(point.bundles, "bundle"),
             ));
             if !point.proved {
-                text.push_str("  not proved: its agent could not show that it is complete\n");
+                text.push_str(
+                    "  incomplete: not every source was read fully and passed its checks\n",
+                );
             }
             if !point.committed_known {
                 text.push_str(
-                    "  not known to be committed: written down here, and perhaps never \
-                     acknowledged to its agent\n",
+                    "  possibly uncommitted: it is in this coordinator's log, but may never have been \
+                     acknowledged to the agent\n",
                 );
             }
         }
         for point in self.incomplete.iter().take(INCOMPLETE_SHOWN) {
             text.push_str(&format!(
-                "incomplete {}: {} not usable here\n",
+                "skipped {}: {} missing or damaged on this disk\n",
                 shown::plain(&point.point),
                 count(point.lacks.len() as u64, "bundle"),
             ));
@@ -320,11 +322,11 @@ impl OfflineView {
         }
         if self.incomplete.len() > INCOMPLETE_SHOWN {
             let more = self.incomplete.len() - INCOMPLETE_SHOWN;
-            text.push_str(&format!("and {more} more incomplete points\n"));
+            text.push_str(&format!("and {more} more skipped backups\n"));
         }
         text.push_str(
-            "freshness: unproven. Another coordinator may hold newer points\n\
-             restore without any coordinator with `strongroom restore --from FILE`\n",
+            "freshness: unverified. Another coordinator may have newer backups\n\
+             to restore without a coordinator, run `strongroom restore --from FILE`\n",
         );
         text
     }

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::{Answer, ChangesArgs};
 use crate::error::Result;
 use crate::output::count;
-use crate::verbs::past::{LineArgs, beneath, path_of};
+use crate::verbs::past::{LineArgs, beneath, gaps_note, path_of};
 use crate::when;
 
 /// Changes and clusters of one group on a screen, and names in a sentence, unless all are asked for.
@@ -152,7 +152,8 @@ impl ChangesView {
         if self.left_out > 0 {
             let number = self.left_out;
             text.push_str(&format!(
-                "{number} more of times, counters or snapshots: --all shows them\n"
+                "{} hidden (timestamps, counters or snapshot bytes); use --all to show them\n",
+                count(number as u64, "routine change")
             ));
         }
         let mut name = |what: &str, is_so: fn(&ClusterView) -> bool| {
@@ -163,19 +164,20 @@ impl ChangesView {
             let named = names[..names.len().min(most)].join(", ");
             text.extend((!names.is_empty()).then(|| format!("{what}: {}{more}\n", plain(&named))));
         };
-        name("no point since then, so nothing changed or nothing was saved", |of| of.is_quiet);
-        name("origin unproven, for no signing key is pinned here", |of| {
+        name("no backups in this time range (nothing changed, or no backup ran)", |of| of.is_quiet);
+        name("origin unverified (the signing key is not pinned on this machine)", |of| {
             of.origin == Some("unproven")
         });
         let late = self.clusters.iter().flat_map(|of| &of.late_sources).map(String::as_str);
         let late = Vec::from_iter(late.collect::<BTreeSet<_>>()).join(", ");
         if !late.is_empty() {
-            let words = "read by whole backups alone, so a change shows with the next of those";
+            let words =
+                "changes in these sources appear only after the next scheduled or manual backup";
             text.push_str(&format!("{words}: {}\n", plain(&late)));
         }
         for ClusterView { cluster, notes, unread, error, .. } in &self.clusters {
             let unread = unread.chunk_by(|one, other| one.reason == other.reason).map(|run| {
-                let more = (run.len() > 1).then(|| format!(" and {} before it", run.len() - 1));
+                let more = (run.len() > 1).then(|| format!(" and {} older", run.len() - 1));
                 format!("NOT READ: {}{}: {}", run[0].point, more.unwrap_or_default(), run[0].reason)
             });
             let error = error.iter().map(|of| format!("NOT READ: {}: {}", of.code, of.message));
@@ -267,7 +269,7 @@ impl GroupView {
                 let each: String =
                     each.map(|of| format!("  {}  {}\n", of.said, points(of))).collect();
                 let more = (number > most)
-                    .then(|| format!("  ({} more; --full shows all)\n", number - most));
+                    .then(|| format!("  ({} more; use --full to show all)\n", number - most));
                 format!(
                     "{}  {name}  in {number} clusters\n{each}{}",
                     newest.said,
@@ -291,7 +293,7 @@ impl GroupView {
             let [added, deleted] = [Change::Added, Change::Deleted].map(number);
             let changed = rest.len() - added - deleted;
             let rest = format!("{added} added, {deleted} deleted, {changed} changed");
-            text.push_str(&format!("  (more: {rest}; --full shows all)\n"));
+            text.push_str(&format!("  (more: {rest}; use --full to show all)\n"));
         }
         text
     }
@@ -307,7 +309,7 @@ impl ClusterView {
         let bare = Self { cluster: cluster.to_owned(), ..Self::default() };
         let answer = match answer {
             Ok(Some(answer)) => answer,
-            Ok(None) => return Self { notes: vec!["it has no point yet".to_owned()], ..bare },
+            Ok(None) => return Self { notes: vec!["no backups yet".to_owned()], ..bare },
             Err(error) => {
                 let (code, message) = (error.code().as_str(), error.message().to_owned());
                 return Self { error: Some(ErrorView { code, message }), ..bare };
@@ -339,26 +341,26 @@ fn notes(
     let points = &timeline.points;
     let name = |place: usize| {
         let info = &points[place].info;
-        format!("{cluster}@{} of {}", info.sequence, when::local(info.committed_ms, zone))
+        format!("{cluster}@{} ({})", info.sequence, when::local(info.committed_ms, zone))
     };
     let mut notes: Vec<String> = removed
         .iter()
-        .map(|gone| format!("{cluster}@{gone} was removed while it was read"))
+        .map(|gone| format!("{cluster}@{gone} was pruned during the search"))
         .collect();
     let Some(oldest) = points.len().checked_sub(1) else { return notes };
     let gaps =
         (0..oldest).filter(|at| timeline.follows_gap(*at) && timeline.is_within(*at, since, until));
-    notes.extend(Some(gaps.count()).filter(|gaps| *gaps > 0).map(|gaps| {
-        let places = count(gaps as u64, "place");
-        format!("points are missing in {places}: what changed and changed back there is not known")
-    }));
+    notes.extend(Some(gaps.count()).filter(|gaps| *gaps > 0).map(gaps_note));
     if points[oldest].info.committed_ms >= since {
         notes.push(match timeline.follows_gap(oldest) {
             true => format!(
-                "points before {} are missing: what changed up to it is not known",
+                "backups before {} are missing, so earlier changes are unknown",
                 name(oldest)
             ),
-            false => format!("its first point is {}: what that holds is no change", name(oldest)),
+            false => format!(
+                "the first backup is {}; its contents are not listed as changes",
+                name(oldest)
+            ),
         });
     }
     let is_asked = |at: &usize| until.is_none_or(|until| points[*at].info.committed_ms <= until);
@@ -368,7 +370,7 @@ fn notes(
             return None;
         };
         Some(format!(
-            "changes of {} may be missing, it is not proved in {}: {why}",
+            "changes in source {} may be missing because it is not complete in {}: {why}",
             proof.source,
             name(newest)
         ))

@@ -18,10 +18,15 @@ use crate::views::policy::{ChangeView, VerdictsView, labels_text};
 
 /// Arguments of `cluster label`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Set two labels
+  strongroom cluster label harbour env=prod region=eu
+  # Remove a label
+  strongroom cluster label harbour region-")]
 pub struct LabelArgs {
-    /// The cluster
+    /// The cluster's name
     pub name: String,
-    /// KEY=VALUE sets a label, KEY- removes it; separate several with spaces or commas. Other labels stay
+    /// KEY=VALUE sets a label, KEY- removes it; separate several with spaces or commas. Other labels are kept
     #[arg(value_name = "KEY=VALUE|KEY-", required = true)]
     pub labels: Vec<String>,
 }
@@ -90,8 +95,8 @@ pub(super) async fn run(arguments: LabelArgs, context: &Context) -> Result<()> {
         }
         let (key, value) = super::label(&text).map_err(|why| CliError::usage(why + ", or KEY-"))?;
         if value.starts_with('=') {
-            let message = format!("{text:?} would give {} the value {value:?}", plain(&key));
-            return Err(CliError::usage(message).with_remedy("write KEY=VALUE with one `=`"));
+            let message = format!("{text:?} would set {} to the value {value:?}", plain(&key));
+            return Err(CliError::usage(message).with_remedy("use KEY=VALUE with one `=`"));
         }
         set.push(parse(&text, &context.screen)?);
     }

@@ -16,8 +16,11 @@ pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let text = match path.as_os_str() == "default" {
         true if path.is_file() => {
-            let what = "`default` is the default policy, and a file here has that name too";
-            return Err(CliError::usage(what).with_remedy("write ./default, or rename the file"));
+            let what =
+                "`default` is ambiguous: it is the built-in policy and a file in this directory";
+            return Err(CliError::usage(what).with_remedy(
+                "pass ./default to use the file, or rename the file to use the built-in policy",
+            ));
         }
         true => DEFAULT.to_owned(),
         false => text(path)?,
@@ -35,8 +38,8 @@ pub(crate) fn warn(file: &PolicyFile, context: &Context) {
     }
     for policy in all.iter().filter(|policy| !counts_periods(&policy.keep)) {
         context.screen.warn(&format!(
-            "by {} alone, the first point after a pause longer than `within` lets all before it go \
-             but for `last`: add a rule such as daily: 14",
+            "policy {} has no period rule: after a pause longer than `within`, the next backup causes all \
+             earlier ones to be pruned, except those kept by `last`. Add a rule such as daily: 14",
             policy.name
         ));
     }
@@ -48,5 +51,5 @@ fn text(path: &Path) -> Result<String> {
         true => refused(format!("cannot be read: {error}")),
         false => CliError::io("read", path, &error),
     })?;
-    file_text(&bytes).ok_or_else(|| refused("is no text: save it as UTF-8".to_owned()))
+    file_text(&bytes).ok_or_else(|| refused("is not a text file: save it as UTF-8".to_owned()))
 }

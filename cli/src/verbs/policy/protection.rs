@@ -3,23 +3,20 @@
 use coordinator::PROTECTION_LEVEL;
 use proto::v1;
 
-use crate::context::Context;
 use crate::views::first_names;
 
-/// Prints a warning for each gap. `level` is the fleet's active feature level.
-pub(crate) fn warn<'a>(
+/// The warning, if there is a gap. `level` is the fleet's active feature level.
+pub(crate) fn gap<'a>(
     level: u32,
     clusters: impl Iterator<Item = &'a v1::Cluster>,
-    context: &Context,
-) {
+) -> Option<String> {
     let needed = u32::from(PROTECTION_LEVEL.get());
     if level < needed {
-        context.screen.note(&format!(
-            "warning: the coordinators are at feature level {level}, and safe pruning needs level \
+        return Some(format!(
+            "the coordinators are at feature level {level}, and safe pruning needs level \
              {needed}: upgraded coordinators prune nothing, and older ones prune without verifying the \
              backups that they keep. Upgrade all coordinators"
         ));
-        return;
     }
     let is_outdated = |cluster: &&v1::Cluster| {
         let version = cluster.agent.as_ref().and_then(|agent| agent.version.as_ref());
@@ -27,11 +24,11 @@ pub(crate) fn warn<'a>(
     };
     let mut names: Vec<String> = clusters.filter(is_outdated).map(|c| c.name.clone()).collect();
     names.sort();
-    if !names.is_empty() {
-        context.screen.note(&format!(
-            "warning: upgrade the agent of {}: older agents do not detect overwritten data, or every loss \
+    (!names.is_empty()).then(|| {
+        format!(
+            "upgrade the agent of {}: older agents do not detect overwritten data, or every loss \
              within one source, so retention can prune the last good backup",
             first_names(&names)
-        ));
-    }
+        )
+    })
 }

@@ -1,6 +1,7 @@
 //! `strongroom policy show`: the policies that count, and what they mean for one cluster.
 
 use clap::Args;
+use proto::fleet_client::FleetClient;
 use proto::v1;
 use proto::v1::policies_client::PoliciesClient;
 use proto_types::LogTime;
@@ -8,16 +9,28 @@ use serde::Serialize;
 
 use super::{Detail, judge, selectors};
 use crate::context::Context;
-use crate::error::Result;
+use crate::error::{CliError, Result};
+use crate::selector::ClusterArgs;
 use crate::views::policy::{ClusterVerdictView, SetView};
-use crate::{operator, views, when};
+use crate::{listing, operator, views, when};
 
 /// Arguments of `policy show`.
 #[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  # Show the active policies
+  strongroom policy show
+  # Show why each backup of a cluster is kept
+  strongroom policy show harbour --backups
+  # Show the rules for each production cluster
+  strongroom policy show -l env=prod")]
+#[command(group(clap::ArgGroup::new("one_cluster").args(["cluster", "cluster_name"])))]
 pub struct ShowArgs {
     #[command(flatten)]
-    detail: Detail,
-    /// Take the answer of any single coordinator, not confirmed by a majority
+    clusters: ClusterArgs,
+    /// List each backup of the cluster, and why it is kept or pruned
+    #[arg(long, visible_alias = "backups", requires = "one_cluster")]
+    points: bool,
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }
@@ -34,24 +47,46 @@ struct View {
     stale: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     cluster: Option<ClusterVerdictView>,
+    /// The clusters that match `--selector`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    clusters: Vec<ClusterVerdictView>,
+}
+
+pub(crate) async fn policies(client: &FleetClient, stale: bool) -> Result<v1::GetPoliciesResponse> {
+    let found = client.call("getting the policies", |channel| async move {
+        PoliciesClient::new(channel).get_policies(v1::GetPoliciesRequest { stale }).await
+    });
+    Ok(found.await?)
 }
 
 pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
+    let selector = arguments.clusters.selector.parse()?;
+    // clap waives `requires` when the required argument conflicts with one that was given.
+    if arguments.points && !selector.is_empty() {
+        return Err(CliError::usage(
+            "--backups needs one cluster, and cannot be used with --selector",
+        ));
+    }
     let (_, client) = operator::connect(context)?;
     let stale = arguments.stale;
-    let found = client
-        .call("asking for the policies", |channel| async move {
-            PoliciesClient::new(channel).get_policies(v1::GetPoliciesRequest { stale }).await
-        })
-        .await?;
+    let found = policies(&client, stale).await?;
     let policies = found.in_force.iter().flat_map(|set| &set.policies);
     for policy in policies.filter(|policy| policy.clusters == 0 && !policy.selector.is_empty()) {
         context.screen.warn(&selectors::unused_policy(&policy.name));
     }
-    let cluster = match arguments.detail.cluster {
-        Some(_) => judge(&client, None, &arguments.detail, stale).await?.clusters.pop(),
+    let detail =
+        Detail { cluster: arguments.clusters.name().map(str::to_owned), points: arguments.points };
+    let cluster = match detail.cluster {
+        Some(_) => judge(&client, None, &detail, stale).await?.clusters.pop(),
         None => None,
     };
+    let mut clusters = Vec::new();
+    if !selector.is_empty() {
+        let selected = listing::selected(&client, &selector, stale).await?;
+        let mut verdicts = judge(&client, None, &detail, stale).await?;
+        verdicts.retain(&selected);
+        clusters = verdicts.clusters;
+    }
     let view = View {
         since: found.in_force.as_ref().map(|_| views::time(found.since_ms)),
         in_force: found.in_force.map(SetView::from),
@@ -62,33 +97,37 @@ pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
         restored: found.restored,
         stale,
         cluster,
+        clusters,
     };
     let zone = context.now.time_zone();
     let since = when::local(LogTime::from_millis(found.since_ms), zone);
     context.screen.show(&view, |view| {
-        let mut text = match (&view.in_force, &view.cluster) {
-            (set, Some(cluster)) => cluster.sources(set.as_ref().map_or("", |set| &set.file), zone),
-            (Some(set), None) => {
+        let file = view.in_force.as_ref().map_or("", |set| &set.file);
+        let clusters = view.cluster.iter().chain(&view.clusters);
+        let clusters: Vec<String> = clusters.map(|cluster| cluster.sources(file, zone)).collect();
+        let mut text = match &view.in_force {
+            _ if !clusters.is_empty() => clusters.join("\n"),
+            Some(set) => {
                 let by = view.applied_by.as_deref().unwrap_or("fleet init");
-                format!("{}, by {by}, counts since {since}\n{}", set.file, set.describe())
+                format!("{}, applied by {by}, in effect since {since}\n{}", set.file, set.describe())
             }
-            (None, None) => "no policy: every point of every cluster is kept. `strongroom policy \
-                             default` prints one to begin with\n"
+            None => "no retention policy: all backups are kept. Run `strongroom policy default` \
+                     for a starting point\n"
                 .to_owned(),
         };
         if let Some((set, act)) = view.waiting.as_ref().zip(view.act) {
             let file = &set.file;
-            text += &format!("{file} waits as act {act}: `strongroom pending show {act}`\n");
+            text += &format!("{file} is pending as change {act}: run `strongroom pending show {act}`\n");
         }
         if view.frozen {
-            text += "time is frozen: nothing goes before `strongroom fleet confirm-time`\n";
+            text += "time is frozen: nothing is pruned until you run `strongroom fleet confirm-time`\n";
         }
         if view.restored && view.in_force.is_some() {
             text +=
-                "the fleet was restored: nothing goes before the finding `restored` is cleared\n";
+                "the coordinators were restored from a snapshot: nothing is pruned until you clear the finding `restored`\n";
         }
         if view.stale {
-            text += "stale: one coordinator's answer, not confirmed by a majority\n";
+            text += "stale: this response is from one coordinator, and not confirmed by a quorum\n";
         }
         text
     })

@@ -64,16 +64,16 @@ impl Heard {
     fn why(&self) -> &str {
         match self {
             Self::Away(why) => why,
-            Self::Slow => "takes connections and does not answer",
+            Self::Slow => "accepts connections but does not respond",
             Self::Refused(error) => error.message(),
-            Self::Answered(_) => "answers here, and not to that one",
+            Self::Answered(_) => "reachable from this machine, but not from that coordinator",
         }
     }
 }
 
 /// Asks again and again, for one that starts this moment; gives what was heard last.
 async fn ask(address: &str, client: &FleetClient) -> Heard {
-    let mut heard = Heard::Away("its host is silent".to_owned());
+    let mut heard = Heard::Away("connection timed out".to_owned());
     let asking = async {
         while !heard.is_worth_asking() {
             tokio::time::sleep(PAUSE).await;
@@ -120,7 +120,7 @@ pub(super) async fn hold(client: &FleetClient) -> Verdict {
     let Some((at, status)) = best else {
         let each: Vec<String> =
             all.iter().map(|(address, _, heard)| format!("{address}: {}", heard.why())).collect();
-        let who = format!("no coordinator answers ({})", each.join("; "));
+        let who = format!("no coordinator is reachable ({})", each.join("; "));
         return match all.iter().any(|(_, _, heard)| matches!(heard, Heard::Slow)) {
             true => Verdict::Slow { who },
             false => Verdict::NoMajority { who, alone: None },
@@ -128,12 +128,12 @@ pub(super) async fn hold(client: &FleetClient) -> Verdict {
     };
     let absent = status.nodes.iter().filter(|node| node.voter && !node.reachable).map(|node| {
         let heard = all.iter().find(|(address, _, _)| **address == *node.address);
-        let why = heard.map_or("does not answer to that one", |(_, _, heard)| heard.why());
+        let why = heard.map_or("unreachable from that coordinator", |(_, _, heard)| heard.why());
         format!("{} at {}: {why}", node.name, node.address)
     });
     let (reached, voters) = reached(status);
     let who = format!(
-        "the coordinator at {} reaches {reached} of {}, itself included, and {} are needed ({})",
+        "no quorum: the coordinator at {} reaches {reached} of {}, including itself, and {} are needed ({})",
         all[at].0,
         count(voters as u64, "voter"),
         voters / 2 + 1,

@@ -114,12 +114,12 @@ impl ClusterVerdictView {
     }
 
     fn point_rows(&self, zone: &TimeZone) -> String {
-        let mut rows = Rows::new(&["POINT", "COMMITTED", "VERDICT", "WHY"]);
+        let mut rows = Rows::new(&["BACKUP", "COMMITTED", "ACTION", "REASON"]);
         for point in &self.verdicts {
             rows.push([
                 format!("{}@{}", self.cluster, point.sequence),
                 when::local(LogTime::from_millis(point.committed_ms), zone),
-                if point.stays { "stays" } else { "goes" }.to_owned(),
+                if point.stays { "keep" } else { "prune" }.to_owned(),
                 point.reasons.join("; "),
             ]);
         }
@@ -130,16 +130,18 @@ impl ClusterVerdictView {
     pub(crate) fn sources(&self, file: &str, zone: &TimeZone) -> String {
         let head = format!("{} with {}", self.cluster, labels_text(&self.now.labels));
         let waits =
-            |act| format!("other labels wait as act {act}: `strongroom pending show {act}`\n");
+            |act| format!("a label change is pending: run `strongroom pending show {act}`\n");
         let points = self.point_rows(zone) + &self.labels_act.map(waits).unwrap_or_default();
-        let all = count(self.points, "point");
+        let all = count(self.points, "backup");
         let Some((name, most)) = self.now.time_zone.as_ref().zip(self.now.points_most) else {
-            return format!("{head}: no policy names it, so it keeps everything: {all}\n{points}");
+            return format!(
+                "{head}: no policy selects this cluster, so all backups are kept ({all})\n{points}"
+            );
         };
-        let mut rows = Rows::new(&["KEEP", "POLICY", "FROM", "WINS OVER"]);
+        let mut rows = Rows::new(&["KEEP", "POLICY", "DEFINED IN", "OVERRIDES"]);
         for (rule, others) in self.now.lines() {
             let lost =
-                |it: &RuleView| format!("{} of {} (line {})", it.shown(), it.policy, it.line);
+                |it: &RuleView| format!("{} in {} (line {})", it.shown(), it.policy, it.line);
             let others: Vec<String> = others.iter().map(lost).collect();
             rows.push([
                 format!("{}: {}", rule.rule, rule.shown()),
@@ -150,10 +152,10 @@ impl ClusterVerdictView {
         }
         let going = match self.points_going {
             0 => String::new(),
-            _ => format!("; about to go: {}", self.going_text()),
+            _ => format!("; due to be pruned: {}", self.going_text()),
         };
         format!(
-            "{head}, days in {name}\n{}{all}, and {most} at most beside those that always stay{going}\n\
+            "{head}, time zone {name}\n{}{all} stored; the rules keep at most {most}, plus protected backups{going}\n\
              {points}",
             rows.render()
         )
@@ -205,18 +207,30 @@ impl VerdictsView {
         }));
     }
 
+    /// Keeps only the clusters that are `selected`, and recomputes the totals.
+    pub(crate) fn retain(&mut self, selected: &[v1::Cluster]) {
+        self.clusters.retain(|view| selected.iter().any(|cluster| cluster.name == view.cluster));
+        self.clusters.sort_by(|one, other| one.cluster.cmp(&other.cluster));
+        self.keeps_less = self.clusters.iter().any(|cluster| cluster.keeps_less);
+        self.points_going = self.clusters.iter().map(|cluster| cluster.points_going).sum();
+        self.bundles_freed = self.clusters.iter().map(|cluster| cluster.bundles_freed).sum();
+        self.bytes_freed = self.clusters.iter().map(|cluster| cluster.bytes_freed).sum();
+    }
+
     /// The clusters for which something changes, and the sum.
     pub(crate) fn describe(&self, zone: &TimeZone) -> String {
-        let mut rows = Rows::new(&["CLUSTER", "KEEP", "POINTS", "WOULD GO", "WHICH", "FREES"]);
+        let mut rows = Rows::new(&["CLUSTER", "KEEP", "BACKUPS", "TO PRUNE", "NUMBERS", "FREES"]);
         let mut points = String::new();
-        for cluster in &self.clusters {
+        let mut clusters: Vec<&ClusterVerdictView> = self.clusters.iter().collect();
+        clusters.sort_by_key(|cluster| &cluster.cluster);
+        for cluster in clusters {
             let change = cluster.change_text();
             // By a change that waits beside this one, or by the rules of a zone that are others now.
-            let change = change.or_else(|| cluster.keeps_less.then(|| "may keep less".to_owned()));
+            let change = change.or_else(|| cluster.keeps_less.then(|| "may keep fewer".to_owned()));
             if change.is_some() || cluster.points_going > 0 {
                 rows.push([
                     cluster.cluster.clone(),
-                    change.unwrap_or_else(|| "as before".to_owned()),
+                    change.unwrap_or_else(|| "unchanged".to_owned()),
                     cluster.points.to_string(),
                     cluster.points_going.to_string(),
                     cluster.going_text(),
@@ -233,17 +247,22 @@ impl VerdictsView {
         };
         text += &points;
         text += &match self.points_going {
-            0 => "no point would go today\n".to_owned(),
+            0 => "no backups would be pruned today\n".to_owned(),
             going => format!(
-                "{} would go today, with {} in {}{}\n",
-                count(going, "point"),
+                "{} would be pruned today, freeing {} in {}{}\n",
+                count(going, "backup"),
                 size(self.bytes_freed),
                 count(self.bundles_freed, "bundle"),
-                if points.is_empty() { "; `--cluster NAME --points` says why" } else { "" }
+                if points.is_empty() {
+                    "; add `--cluster NAME --backups` to see the reasons"
+                } else {
+                    ""
+                }
             ),
         };
         if self.frozen {
-            text += "time is frozen: nothing goes before `strongroom fleet confirm-time`\n";
+            text +=
+                "time is frozen: nothing is pruned until you run `strongroom fleet confirm-time`\n";
         }
         text
     }

@@ -1,0 +1,36 @@
+//! Finds the Kubernetes objects in backups that match a label selector.
+
+use bundle::{Item, ItemKind};
+
+use super::Reader;
+use crate::kubernetes::ObjectFilter;
+use crate::label_selector::LabelSelector;
+use crate::opened::PointError;
+use crate::point_store::PointInfo;
+use crate::restore::Filter;
+
+/// Bounds the number of decrypted objects in memory.
+const OBJECTS_AT_ONCE: usize = 500;
+
+/// Returns the objects among `items` that match, and those that cannot be read, each of these with the reason.
+///
+/// # Errors
+/// When the coordinators are unreachable.
+pub async fn matching_labels<'i>(
+    reader: &Reader<'_>,
+    mut items: Vec<(&PointInfo, &'i Item)>,
+    selector: &LabelSelector,
+) -> Result<Vec<(&'i Item, Option<String>)>, PointError> {
+    let filter = ObjectFilter { labels: selector.clone(), ..ObjectFilter::default() };
+    items.retain(|(_, item)| item.kind == ItemKind::Object);
+    let mut found = Vec::new();
+    for batch in items.chunks(OBJECTS_AT_ONCE) {
+        for ((_, item), content) in batch.iter().zip(reader.contents(batch).await?) {
+            match content {
+                Ok(content) if !filter.takes(&content) => {}
+                content => found.push((*item, content.err())),
+            }
+        }
+    }
+    Ok(found)
+}
