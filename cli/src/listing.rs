@@ -61,18 +61,16 @@ pub(crate) async fn filled(
     }
 }
 
-/// All clusters, by name.
+/// All clusters, by id.
 pub(crate) async fn clusters(client: &Client, stale: bool) -> Result<Vec<v1::Cluster>> {
     let request = v1::ListClustersRequest { stale, ..Default::default() };
     let listed = client.all_pages("listing clusters", request, |channel, request| async move {
         FleetClient::new(channel).list_clusters(request).await
     });
-    let mut clusters = listed.await?.clusters;
-    clusters.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(clusters)
+    Ok(listed.await?.clusters)
 }
 
-/// The clusters that match `selector`, by name. It is an error if a selector matches none.
+/// The clusters that match `selector`. It is an error if a selector matches none.
 pub(crate) async fn selected(
     client: &Client,
     selector: &Selector,

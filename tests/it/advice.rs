@@ -118,7 +118,7 @@ async fn advice_of_a_backup_that_is_interrupted_or_loses_its_agent_is_about_the_
     let id = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("it runs");
     kill_process(id, Signal::TERM).expect("an own process gets signals");
     let told = said(child).await;
-    assert!(told.contains("a backup that the agent has begun goes on"), "{told}");
+    assert!(told.contains("has started the backup, it continues"), "{told}");
     std::fs::write(&go, "").expect("written");
     let list = ["backup", "list", "--cluster", fleet.cluster()];
     until_so("as was said", async || cli.json(&list).await[0]["sequence"] == 1).await;
@@ -131,6 +131,6 @@ async fn advice_of_a_backup_that_is_interrupted_or_loses_its_agent_is_about_the_
     agent.kill();
     std::fs::remove_file(&begun).expect("removed");
     let told = said(child).await;
-    assert!(told.starts_with("error[UNAVAILABLE]: the agent ended"), "{told}");
+    assert!(told.starts_with("error[UNAVAILABLE]: the agent exited"), "{told}");
     assert!(!told.contains("coordinator"), "{told}");
 }

@@ -520,7 +520,7 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
     .await;
     let shown =
         Cli::finish(fleet.admin_cli().command_for_people(&["backup", "list"])).await.success();
-    assert!(shown.stdout.contains("unseen") && !shown.stdout.contains("proved"), "{shown:?}");
+    assert!(shown.stdout.contains("unchecked") && !shown.stdout.contains("complete"), "{shown:?}");
     s3.set(Mood::Good);
     until_so("it is seen again", async || points().await == [point(2, whole), point(1, whole)])
         .await;

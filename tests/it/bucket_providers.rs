@@ -371,7 +371,7 @@ async fn bucket_or_snapshots_in_a_read_only_directory_name_the_line_for_the_unit
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_that_refuses_is_waited_for_with_pauses_and_few_lines() {
-    const WAITS: &str = "the agent waits, and goes on by itself";
+    const WAITS: &str = "the agent is waiting and will resume";
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::with_rules(directory.path());
     let fleet = fleet_with(&format!("[bucket]\n{}", s3.config("url", "bundles"))).await;

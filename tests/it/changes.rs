@@ -108,7 +108,7 @@ async fn changes_of_files_are_lines_and_those_of_keys_are_hidden() {
     }
     let from: Vec<&str> = from.iter().map(String::as_str).collect();
     let said = for_people(&[&agent], &from).await.success().stdout;
-    for part in ["\nbetween ", " or earlier ", "    - stew\n", "points are missing in 1 place"] {
+    for part in ["\nbetween ", " or earlier ", "    - stew\n", "has 1 gap"] {
         assert!(said.contains(part), "{part}");
     }
 }
@@ -204,7 +204,7 @@ async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
     let recovery = fleet.recovery_files().with_file_name("recovery.key");
     let whole = dock.cli.json(&["changes", "--recovery-key", text(&recovery)]).await;
     assert!(
-        whole["clusters"][0]["notes"][0].as_str().is_some_and(|note| note.contains("first point"))
+        whole["clusters"][0]["notes"][0].as_str().is_some_and(|note| note.contains("first backup"))
     );
     assert_eq!(
         each(&entry(&whole["groups"], "/within", "web")["clusters"], "cluster"),

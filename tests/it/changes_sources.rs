@@ -206,5 +206,5 @@ async fn neuvector_changes_show_the_values_of_the_policy_alone() {
     let registry = states(&agent, "object/config/registry/quay-hub").await;
     assert!(registry[0]["command"].is_null() && registry[0]["caveat"].is_string());
     let said = for_people(&[&agent], &["changes", "--cluster", &agent.cluster]).await.success();
-    assert!(said.stdout.contains("changes of neuvector may be missing"));
+    assert!(said.stdout.contains("changes in source neuvector may be missing"));
 }

@@ -83,7 +83,7 @@ async fn choosing_by_way_of_a_link_is_answered_with_the_path() {
     let (agent, out) = point(&fleet).await;
     for include in ["link/f1", "./link/f1", "/link/e/../f1"] {
         let behind = agent.restore(&["--include", include], &out).await;
-        let parts = ["it has d/f1", "--include /d/f1"];
+        let parts = ["contains d/f1", "--include /d/f1"];
         behind.assert_refused(include, Code::NothingMatches, &parts);
     }
 }

@@ -68,7 +68,8 @@ async fn grpc_lists_of_a_fleet_that_no_single_answer_holds() {
     let screen = Cli::finish(Cli::of(&fleet.operator()).command_for_people(&["status"])).await;
     let screen = screen.success().stdout;
     assert!(
-        screen.starts_with("2200 of 2200 clusters have no") && screen.lines().count() < 60,
+        crate::status::summary(&screen).starts_with("2200 of 2200 clusters have no")
+            && screen.lines().count() < 60,
         "{screen}"
     );
 }

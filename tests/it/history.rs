@@ -37,10 +37,10 @@ async fn history_leads_back_to_what_is_gone() {
     let out = fleet.scratch("out").join("restored");
     let lost = agent.restore(&["--include", "menu*"], &out).await;
     let has_it = format!("menu[1].txt is in {}", point(stew));
-    let how = format!("give --point {}", point(stew));
+    let how = format!("pass --point {}", point(stew));
     lost.assert_refused("what is gone", Code::NothingMatches, &[&has_it, &how]);
     let never = agent.restore(&["--include", "desserts"], &out).await;
-    let said = format!("no other recovery point of {} has it", agent.cluster);
+    let said = format!("no other backup of {} contains it", agent.cluster);
     never.assert_refused("what never was", Code::NothingMatches, &[&said]);
     assert!(!out.exists());
 

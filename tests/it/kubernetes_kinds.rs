@@ -104,6 +104,22 @@ async fn kubernetes_kinds_resolve_from_stored_discovery() {
 }
 
 #[tokio::test]
+async fn kubernetes_label_selectors_choose_objects_in_backups() {
+    let test = "kubernetes_label_selectors_choose_objects_in_backups";
+    let Some((_fleet, server, agent)) = world(test, "").await else { return };
+    let first = format!("{}@{}", agent.cluster, agent.backup().await);
+    populate(&server).await;
+    let _ = agent.try_backup().await;
+    let (cluster, labeled) = (agent.cluster.as_str(), ["core/ConfigMap/dock/one"]);
+    let shown = with_key(&agent, &["backup", "show", cluster, "-l", "app in (web,db)"]).await;
+    assert_eq!(paths(&shown["contents"]), labeled);
+    let diff = with_key(&agent, &["backup", "diff", &first, cluster, "-l", "app=web"]).await;
+    assert_eq!(paths(&diff["added"]), labeled);
+    let history = ["backup", "history", "cm,secret", "one", "--cluster", cluster, "-l", "app!=web"];
+    assert_eq!(paths(&with_key(&agent, &history).await["items"]), ["core/Secret/dock/one"]);
+}
+
+#[tokio::test]
 async fn kubernetes_kinds_of_older_backups_come_from_crds() {
     let test = "kubernetes_kinds_of_older_backups_come_from_crds";
     let fleet = tests::Shared::fleet().await;

@@ -74,6 +74,7 @@ mod kubernetes_stored;
 mod kubernetes_trouble;
 mod kubernetes_volume_snapshots;
 mod large_keys;
+mod lists;
 mod loss;
 mod mass_loss;
 mod membership;

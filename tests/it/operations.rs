@@ -91,7 +91,7 @@ async fn invariant_a1_one_directory_of_three_brings_back_what_it_holds() {
     let mut page = Runbook::open(&fleet, "one-directory-left.md", &[]);
     let told = page.run_on(fleet.node(2), &variables).await;
     assert!(told.contains("exported harbour@2"), "{told}");
-    assert!(told.contains("freshness: unproven"), "{told}");
+    assert!(told.contains("freshness: unverified"), "{told}");
     page.run_on(fleet.node(2), &variables).await;
     page.run_on(fleet.node(2), &variables).await;
     page.finish();

@@ -90,7 +90,7 @@ async fn first_policy_after(old: &Path) {
     }
     let newest = u32::from(Level::NEWEST.get());
     until_so("the level rises", async || fleet.status(1).await.level == newest).await;
-    assert!(for_people(&ann, &["policy", "show"]).await.starts_with("no policy: every point"));
+    assert!(for_people(&ann, &["policy", "show"]).await.starts_with("no retention policy"));
 
     let failed = ann.run(&["policy", "apply", file]).await;
     let said = ["fleet.yaml line 11: test failed: harbour has last: 1, expected 2"];
@@ -117,7 +117,9 @@ async fn first_policy_after(old: &Path) {
     assert_eq!(bo.json(&["pending", "show", &act]).await["points_going"], 3);
     let own = ann.run(&["pending", "approve", &act]).await;
     own.assert_refused("her own", Code::PermissionDenied, &[]);
-    assert!(for_people(&bo, &["pending", "approve", &act]).await.contains("3 points would go"));
+    assert!(
+        for_people(&bo, &["pending", "approve", &act]).await.contains("3 backups would be pruned")
+    );
     // A fleet that was off believes a day at a time.
     for day in 1..=4 {
         assert_eq!(numbers(&ann, "harbour").await, [1, 2, 3, 4, 5]);
@@ -142,7 +144,7 @@ async fn first_policy_after(old: &Path) {
 
     let shown = for_people(&other, &["policy", "show", "--cluster", "harbour"]).await;
     assert!(
-        shown.contains("last: 2 production fleet.yaml line 9 1 of everywhere (line 6)"),
+        shown.contains("last: 2 production fleet.yaml line 9 1 in everywhere (line 6)"),
         "{shown}"
     );
     let lost = ann.json(&["cluster", "label", "harbour", "env-"]).await;

@@ -216,7 +216,8 @@ async fn status_shows_empty_backups_stopped_agents_and_clock_skew() {
     skewed.envs(tests::skip::clock_ahead(48));
     let skewed = Cli::finish(skewed).await.success();
     assert!(
-        skewed.stdout.starts_with("the only cluster has a complete backup"),
+        crate::status::summary(&skewed.stdout)
+            .starts_with("the only cluster has a complete backup"),
         "{}",
         skewed.stdout
     );

@@ -9,8 +9,13 @@ use tests::{Cli, Fleet, RawCluster};
 /// Two seconds, and what a machine adds that runs other fleets; a client that waits takes fifteen.
 const SOON: Duration = Duration::from_secs(8);
 
+/// The summary is the last line.
+pub(crate) fn summary(output: &str) -> &str {
+    output.lines().last().unwrap_or_default()
+}
+
 #[tokio::test]
-async fn status_says_one_sentence_first_and_soon_who_does_not_answer() {
+async fn status_ends_with_summary_and_names_unreachable_coordinators() {
     let mut fleet = Fleet::start().await;
     let cli = fleet.admin_cli();
     let screen = async |more: &[&str]| {
@@ -22,9 +27,9 @@ async fn status_says_one_sentence_first_and_soon_who_does_not_answer() {
     let mut quay = RawCluster::register(&fleet, "quay").await;
     harbour.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
     let text = screen(&["--wait"]).await.0.success().stdout;
-    let begins = "1 of 2 clusters has no complete backup from the last 24 hours: quay\n\n\
-                  critical cluster quay: it has no backup yet\n  help: run `strongroom backup now`";
-    assert!(text.starts_with(begins), "{text}");
+    let end = "critical cluster quay: no backups yet\n  help: run `strongroom backup now` on the agent's host\n\n\
+               1 of 2 clusters has no complete backup from the last 24 hours: quay\n";
+    assert!(text.ends_with(end), "{text}");
     quay.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
     let status = cli.json(&["status", "--wait"]).await;
     assert_eq!(status["summary"], "all 2 clusters have a complete backup from the last 24 hours");
@@ -34,16 +39,16 @@ async fn status_says_one_sentence_first_and_soon_who_does_not_answer() {
     fleet.caught_up(3).await;
     fleet.lead(3).await;
     fleet.node_mut(1).pause();
-    let absent = format!("warning coordinator-1 at {} does not answer", fleet.address(1));
+    let absent = format!("warning coordinator-1 at {} is unreachable", fleet.address(1));
     let text = tests::wait::until("the others answer", async || {
         Some(screen(&[]).await.0).filter(|done| done.exit == 0).map(|done| done.stdout)
     })
     .await;
-    assert!(text.starts_with("all 2 clusters have") && text.contains(&absent), "{text}");
+    assert!(summary(&text).starts_with("all 2 clusters have") && text.contains(&absent), "{text}");
 
     fleet.node_mut(2).kill();
     let hangs =
-        format!("coordinator-1 at {}: takes connections and does not answer", fleet.address(1));
+        format!("coordinator-1 at {}: accepts connections but does not respond", fleet.address(1));
     let refuses = format!("coordinator-2 at {}: connection refused", fleet.address(2));
     // On a busy machine the last one may be slow, too.
     let done = tests::wait::until("it is told soon", async || {
@@ -55,10 +60,10 @@ async fn status_says_one_sentence_first_and_soon_who_does_not_answer() {
         done.exit == 3 && done.stderr.contains(&hangs) && done.stderr.contains(&refuses),
         "{done:?}"
     );
-    assert!(done.stdout.starts_with("1 of 3 coordinators answers, and 2 are needed"), "{done:?}");
+    assert!(summary(&done.stdout).starts_with("no quorum: 1 of 3"), "{done:?}");
     assert!(done.stdout.contains("harbour@1"), "{done:?}");
     let text = screen(&["--stale"]).await.0.success().stdout;
-    assert!(text.starts_with("1 of 3 coordinators answers"), "{text}");
+    assert!(summary(&text).starts_with("no quorum: 1 of 3"), "{text}");
 
     fleet.node_mut(1).kill();
     fleet.node_mut(3).kill();
@@ -66,6 +71,6 @@ async fn status_says_one_sentence_first_and_soon_who_does_not_answer() {
     let done = cli.run(&["status"]).await;
     assert!(begun.elapsed() < SOON && done.stdout.is_empty(), "{done:?}");
     let addresses = fleet.addresses();
-    let parts = ["no coordinator answers", &addresses[0], &addresses[1], &addresses[2]];
+    let parts = ["no coordinator is reachable", &addresses[0], &addresses[1], &addresses[2]];
     done.assert_refused("all are down", Code::Unavailable, &parts);
 }

@@ -15,19 +15,24 @@ use crate::enroll::{Enrolled, cluster_token, loopback, text};
 
 /// `DIR` is the test's directory. Commands that change the fleet are run separately, and `cluster erased` in
 /// `erasure.rs`.
-const COMMANDS: [&str; 30] = [
+const COMMANDS: &[&str] = &[
     "audit list",
     "backup diff harbour@1 harbour@3 --kek DIR/harbour/state/kek.key",
     "backup history menu --cluster harbour --kek DIR/harbour/state/kek.key",
     "backup history menu --brief --cluster harbour --kek DIR/harbour/state/kek.key",
     "backup holds",
     "backup list --cluster harbour",
+    "backup list harbour -o wide",
     "backup show harbour@3",
+    "backup show harbour@3 -o wide",
     "backup show harbour@3 --kek DIR/harbour/state/kek.key",
+    "backup verify --all",
     "changes --cluster harbour --kek DIR/harbour/state/kek.key",
     "cluster enroll --file DIR/clusters.yaml --out DIR/tokens",
     "cluster list",
+    "cluster list -o wide",
     "cluster pending",
+    "cluster show harbour",
     "consul list FIXTURES/archive/tests/fixtures/consul/consul-1.7.3.snap",
     "explain",
     "finding list",
@@ -44,6 +49,7 @@ const COMMANDS: [&str; 30] = [
     "policy show --cluster harbour --points",
     "source discover --kubeconfig DIR/kubeconfig",
     "status",
+    "status -o wide",
     "vault get FIXTURES/VAULT/one-term.snap secret/app/db --keys FIXTURES/VAULT/shares-1.json",
     "vault list FIXTURES/VAULT/one-term.snap --keys FIXTURES/VAULT/shares-1.json",
 ];
@@ -161,7 +167,7 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
     results.push(("cluster delete", terminal::same_rows(delete_and_cancel).await));
     // Only now: a cluster with a hold cannot be deleted.
     fleet.json(0, &["backup", "hold", "harbour@2", "--until", "90d"]).await;
-    for line in COMMANDS {
+    for &line in COMMANDS {
         let expand = |word: &str| {
             let word = word.replace("ACT", &act).replace("VAULT", "archive/tests/fixtures/vault");
             let fixtures = workspace().join("agent");

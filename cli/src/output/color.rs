@@ -72,7 +72,8 @@ fn paint_cell(cell: &str) -> String {
         "critical" | "failed" | "damaged" | "unreachable" | "missing" | "expired" | "offline" => {
             BAD
         }
-        "warning" | "incomplete" | "unverified" | "stale" | "pending" | "refused" => WARNING,
+        "warning" | "incomplete" | "unverified" | "stale" | "unchecked" | "empty" | "stopped"
+        | "pending" | "refused" => WARNING,
         "complete" | "intact" | "verified" | "healthy" | "ok" | "online" => GOOD,
         _ => return cell.to_owned(),
     };

@@ -201,7 +201,8 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     let views: Vec<ClusterView> = clusters.iter().map(ClusterView::from).collect();
     context.screen.show(&views, |views| cluster_rows(views))?;
     let stopped = views.iter().filter(|view| view.state() == "stopped");
-    let stopped: Vec<String> = stopped.map(|view| view.name.clone()).collect();
+    let mut stopped: Vec<String> = stopped.map(|view| view.name.clone()).collect();
+    stopped.sort();
     if !stopped.is_empty() {
         context.screen.note(&format!(
             "stopped agents: {}. Run `strongroom status` for details",

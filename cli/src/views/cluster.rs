@@ -128,7 +128,7 @@ impl ClusterView {
     }
 }
 
-/// Clusters as a table.
+/// Clusters as a table, sorted by name.
 #[must_use]
 pub fn cluster_rows(clusters: &[ClusterView]) -> String {
     if clusters.is_empty() {
@@ -146,6 +146,8 @@ pub fn cluster_rows(clusters: &[ClusterView]) -> String {
         "ID",
     ])
     .wide_only(&["EPOCH", "SIGNING KEY", "ID"]);
+    let mut clusters: Vec<&ClusterView> = clusters.iter().collect();
+    clusters.sort_by_key(|cluster| &cluster.name);
     for cluster in clusters {
         let labels: Vec<String> = cluster.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
         rows.push([

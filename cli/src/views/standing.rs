@@ -119,7 +119,7 @@ fn of_node(node: &NodeView, has_majority: bool) -> Need {
         if has_majority { ("warning", "one-disk-lost") } else { ("critical", "majority-lost") };
     Need {
         severity,
-        what: format!("coordinator {} at {} is unreachable", node.name, node.address),
+        what: format!("{} at {} is unreachable", node.name, node.address),
         help: format!(
             "run `systemctl status strongroom-coordinator` on its host; if the host is lost, follow \
              docs/operations/{page}.md"
@@ -389,7 +389,7 @@ mod tests {
         let needs = standing(&status).needs;
         let first: Vec<&str> =
             needs.iter().filter_map(|need| need.what.split(' ').next()).collect();
-        assert_eq!(first, ["d", "coordinator", "cluster", "c", "b", "a"]);
+        assert_eq!(first, ["d", "n3", "cluster", "c", "b", "a"]);
         assert!(needs.iter().all(|need| need.help.matches('`').count() >= 2), "{needs:?}");
 
         status.clusters = (0..500).map(|n| cluster(&format!("c{n}"), None)).collect();

@@ -59,7 +59,7 @@ fn usage_errors_end_with_2_and_one_sentence() {
         (&["frobnicate"], "unrecognized subcommand 'frobnicate'"),
         (&["status", "--loud"], "unexpected argument '--loud' found"),
         (&["key", "attest"], "the following required arguments were not provided: --recovery-pub"),
-        (&["backup", "show", "nonsense"], "is not a backup ID"),
+        (&["backup", "show", "non@sense"], "is not a backup ID"),
         (&["backup", "now", "--socket", "x", "--limit-rate", "fast"], "is not a size"),
         (&["backup", "now"], "the following required arguments were not provided"),
         (&["cluster", "register", "UPPER", "--signing-key", "x"], "is not a cluster name"),

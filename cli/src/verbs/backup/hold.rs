@@ -95,7 +95,7 @@ pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()>
     context.screen.show(&views, |views| hold_rows(views, context.now.time_zone()))
 }
 
-/// The holds of these clusters, or of all, sorted by backup ID.
+/// The holds of these clusters, or of all, sorted by cluster.
 pub(crate) async fn holds(
     client: &FleetClient,
     names: Option<&BTreeSet<String>>,
@@ -103,7 +103,7 @@ pub(crate) async fn holds(
 ) -> Result<Vec<HoldView>> {
     let mut holds = listing::holds(client, stale).await?;
     holds.retain(|hold| names.is_none_or(|names| names.contains(&hold.cluster)));
-    holds.sort_by(|one, other| (&one.cluster, one.sequence).cmp(&(&other.cluster, other.sequence)));
+    holds.sort_by(|one, other| one.cluster.cmp(&other.cluster));
     let view = |hold: v1::HeldPoint| HoldView {
         point: format!("{}@{}", hold.cluster, hold.sequence),
         until: views::time(hold.until_ms),
