@@ -109,7 +109,7 @@ async fn first_policy_after(old: &Path) {
     let diff =
         for_people(&other, &["policy", "diff", file, "--cluster", "harbour", "--points"]).await;
     assert!(diff.contains("everything -> last: 2, yearly: 1 5 3 1-3"), "{diff}");
-    assert!(diff.contains("(point 5) is newer in the same year"), "{diff}");
+    assert!(diff.contains("(backup 5) is newer in the same year"), "{diff}");
 
     let applied = ann.json(&["policy", "apply", file]).await;
     assert_eq!((&applied["counts"], &applied["due"]), (&json!(false), &json!(null)));
