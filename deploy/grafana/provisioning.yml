@@ -1,5 +1,5 @@
-# For /etc/grafana/provisioning/dashboards/strongroom.yml: Grafana then shows the dashboards of the installed package,
-# and follows its upgrades.
+# Copy this file to /etc/grafana/provisioning/dashboards/strongroom.yml. Grafana then loads the dashboards from the
+# installed package and picks up new versions after upgrades.
 apiVersion: 1
 providers:
   - name: strongroom

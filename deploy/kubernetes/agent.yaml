@@ -1,6 +1,6 @@
-# A strongroom agent in the cluster that it backs up. Say which image, cluster and coordinators at the
-# three lines marked CHANGE; docs/kubernetes.md, "Run the agent as a pod", has the commands. Its account and
-# rights are what `strongroom agent rbac` prints.
+# Runs a strongroom agent in the cluster that it backs up. Set the image, cluster name and coordinators on the
+# three lines marked CHANGE. Generate the ServiceAccount and RBAC permissions with `strongroom agent rbac`.
+# For all steps, see "Run the agent as a pod" in docs/kubernetes.md.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -13,7 +13,7 @@ metadata:
   namespace: strongroom
 data:
   agent.toml: |
-    cluster = "harbour"                                   # CHANGE: its name in the fleet
+    cluster = "harbour"                                   # CHANGE: the cluster's name
     coordinators = ["10.0.0.1:7401", "10.0.0.2:7401"]     # CHANGE
     state_dir = "/var/lib/strongroom/agent/state"
     recovery_key = "/var/lib/strongroom/agent/recovery.pub"
@@ -24,15 +24,15 @@ data:
     certificate = "/var/lib/strongroom/agent/tls/agent.pem"
     key = "/var/lib/strongroom/agent/tls/agent.key"
 
-    # The cluster's key is a Secret of its own, not a file of the volume.
+    # Store the cluster key in a Secret instead of on the volume.
     [store_secret]
     namespace = "strongroom"
 
-    # Beside every change: the cluster listed anew, once a day.
+    # Run a full scan once a day, in addition to the backup after each change.
     [backups]
     schedule = "30 2 * * *"
 
-    # What is backed up: docs/kubernetes.md.
+    # The sources to back up. See docs/kubernetes.md.
     [[sources]]
     kind = "kubernetes"
 ---
@@ -54,7 +54,7 @@ metadata:
   namespace: strongroom
   labels: {app.kubernetes.io/name: strongroom-agent}
 spec:
-  # Of two agents one would be idle, and the volume is for one.
+  # Only one agent can be active, and the volume is ReadWriteOnce.
   replicas: 1
   strategy:
     type: Recreate
@@ -71,29 +71,29 @@ spec:
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
-        # Else every start would open the agent's private files to the group again.
+        # Otherwise, every start would make the agent's private files accessible to the group.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
       initContainers:
-        # Once: a token is good for one enrolment, and the directory is whole as soon as it has its agent.toml.
+        # Enrolls only once, because the token is single-use. If agent.toml exists, enrollment is complete.
         - name: enroll
-          image: &image REGISTRY/strongroom               # CHANGE, here alone
+          image: &image REGISTRY/strongroom               # CHANGE: used by both containers
           command:
             - /bin/sh
             - -c
             - |
               test -e /var/lib/strongroom/agent/agent.toml && exit
-              # Those of the cluster's agent before, if its volume is lost.
+              # Reuse the previous agent's keys, if they were provided after its volume was lost.
               test -e /etc/strongroom-enroll/signing.key && set -- --keys /etc/strongroom-enroll
               exec /usr/bin/strongroom agent enroll --dir /var/lib/strongroom/agent --token-file /etc/strongroom-enroll/token "$@"
-          securityContext: &closed
+          securityContext: &restricted
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
           resources: &resources
-            # What an agent needs with 60,000 objects; the limit also counts what the kernel keeps for it.
+            # Sized for 60,000 objects. The limit also covers kernel memory and caches.
             requests: {cpu: 50m, memory: 128Mi}
             limits: {memory: 256Mi}
           volumeMounts:
@@ -110,7 +110,7 @@ spec:
             periodSeconds: 30
             timeoutSeconds: 10
             failureThreshold: 5
-          securityContext: *closed
+          securityContext: *restricted
           resources: *resources
           volumeMounts:
             - {name: config, mountPath: /etc/strongroom, readOnly: true}
@@ -122,5 +122,5 @@ spec:
         - name: config
           configMap: {name: strongroom-agent}
         - name: token
-          # Not needed any more once the agent is enrolled.
+          # You can delete this Secret after the agent has enrolled.
           secret: {secretName: strongroom-enroll, optional: true}

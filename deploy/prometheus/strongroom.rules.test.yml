@@ -1,9 +1,10 @@
-# Every rule with its real durations: silent before its time, firing, and silent again once its cause is over.
+# Tests each rule with its real durations: inactive at first, then firing, then resolved.
 # promtool test rules strongroom.rules.test.yml
 rule_files: [strongroom.rules.yml]
 evaluation_interval: 1m
 tests:
-  - name: one old cluster beside a fresh and a deleted one, on targets with a label cluster
+  - name: stale, fresh and deleted clusters, with a cluster target label and a docs URL
+    external_labels: {strongroom_docs_url: "https://docs.example.com/strongroom"}
     interval: 1m
     input_series:
       - {series: 'strongroom_newest_point_timestamp_seconds{job="strongroom", instance="a", cluster="mgmt", member_cluster="harbour"}', values: -172200x39 2400x10}
@@ -16,12 +17,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: strongroom, member_cluster: harbour}
             exp_annotations:
-              summary: "harbour has had no proved recovery point for 2d 0h 11m 0s"
-              description: "See why: strongroom backup list --cluster harbour, and its agent's log."
+              summary: "Cluster harbour has had no complete backup for 2d 0h 11m 0s"
+              description: "Run `strongroom backup list --cluster harbour` and check the agent's log."
               runbook: docs/operations/alerts.md#strongroomclusternotbackedup
+              runbook_url: "https://docs.example.com/strongroom/operations/alerts.md#strongroomclusternotbackedup"
       - {eval_time: 41m, alertname: StrongroomClusterNotBackedUp}
 
-  - name: an agent falls silent; one speaks to another coordinator, and one has never run
+  - name: one agent stops, one switches coordinators, and one has never run
     interval: 1m
     input_series:
       - {series: 'strongroom_cluster_agent_seen_timestamp_seconds{job="strongroom", instance="a", member_cluster="harbour"}', values: 60x79 4800x9}
@@ -35,12 +37,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom, member_cluster: harbour}
             exp_annotations:
-              summary: "The agent of harbour has not been heard for 1h 11m 0s"
-              description: "It does not run, or reaches no coordinator. Its log says which."
+              summary: "The agent of cluster harbour has sent no heartbeat for 1h 11m 0s"
+              description: "The agent is not running or cannot reach any coordinator. Check its log."
               runbook: docs/operations/alerts.md#strongroomagentsilent
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomagentsilent"
       - {eval_time: 81m, alertname: StrongroomAgentSilent}
 
-  - name: two failed backups, and two more
+  - name: two failed backups, then two more
     interval: 1m
     input_series:
       - {series: 'strongroom_agent_backup_seconds_count{job="strongroom-agents", instance="a", member_cluster="harbour", result="failed"}', values: 0x60 1 2x10 4x90}
@@ -51,12 +54,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom-agents, member_cluster: harbour}
             exp_annotations:
-              summary: "Backups of harbour fail again and again"
-              description: "Look for backup_failed in its agent's log; strongroom explain CODE says what helps."
+              summary: "Backups of cluster harbour are failing repeatedly"
+              description: "Find backup_failed in the agent's log, then run `strongroom explain CODE` with its error code."
               runbook: docs/operations/alerts.md#strongroomagentbackupsfail
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomagentbackupsfail"
       - {eval_time: 130m, alertname: StrongroomAgentBackupsFail}
 
-  - name: a critical finding of a coordinator
+  - name: a critical finding for a coordinator
     interval: 1m
     input_series:
       - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="disk-full", peer="3", severity="critical"}', values: _ _ 1x5 0x5}
@@ -68,12 +72,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: strongroom, kind: disk-full, peer: "3"}
             exp_annotations:
-              summary: "Finding disk-full of coordinator 3"
-              description: "strongroom finding list says what helps in this case; strongroom explain disk-full what it means."
+              summary: "Finding disk-full is open for coordinator 3"
+              description: "Run `strongroom finding list` for the suggested fix, or `strongroom explain disk-full` for an explanation."
               runbook: docs/operations/alerts.md#strongroomfindingcritical
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomfindingcritical"
       - {eval_time: 9m, alertname: StrongroomFindingCritical}
 
-  - name: a warning of a cluster
+  - name: a warning for a cluster
     interval: 1m
     input_series:
       - {series: 'strongroom_findings_standing{job="strongroom", instance="a", kind="source-empty", member_cluster="harbour", severity="warning"}', values: 1x70 0x5}
@@ -84,12 +89,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom, member_cluster: harbour, kind: source-empty}
             exp_annotations:
-              summary: "Finding source-empty of harbour"
-              description: "strongroom finding list says what helps in this case; strongroom explain source-empty what it means."
+              summary: "Finding source-empty is open for cluster harbour"
+              description: "Run `strongroom finding list` for the suggested fix, or `strongroom explain source-empty` for an explanation."
               runbook: docs/operations/alerts.md#strongroomfindingwarning
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomfindingwarning"
       - {eval_time: 72m, alertname: StrongroomFindingWarning}
 
-  - name: all coordinators are down, beside a fleet that has a leader
+  - name: one fleet is down while another has a leader
     interval: 1m
     input_series:
       - {series: 'up{job="strongroom", instance="a"}', values: 1x4 0x9 1x5}
@@ -104,12 +110,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: strongroom}
             exp_annotations:
-              summary: "No coordinator of strongroom leads a majority: nothing is backed up"
-              description: "strongroom status says who does not answer. Start those."
+              summary: "Fleet strongroom has no leader and cannot commit backups"
+              description: "Run `strongroom status` to find the unreachable coordinators, and start them."
               runbook: docs/operations/alerts.md#strongroomnoleader
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomnoleader"
       - {eval_time: 16m, alertname: StrongroomNoLeader}
 
-  - name: of five voters one fails and then another, beside a fleet of one
+  - name: two of five voters fail in turn, and a single-voter fleet is ignored
     interval: 1m
     input_series:
       - {series: 'strongroom_raft_voters{job="strongroom", instance="a"}', values: 5x60}
@@ -125,12 +132,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom}
             exp_annotations:
-              summary: "If one more coordinator of strongroom fails, nothing is backed up"
-              description: "strongroom node list shows who does not answer the leader, or is behind."
+              summary: "Fleet strongroom will lose quorum if one more coordinator fails"
+              description: "Run `strongroom node list` to find the unreachable or lagging coordinators."
               runbook: docs/operations/alerts.md#strongroomnocoordinatormayfail
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomnocoordinatormayfail"
       - {eval_time: 41m, alertname: StrongroomNoCoordinatorMayFail}
 
-  - name: a coordinator is down, and an agent
+  - name: a coordinator and an agent are down
     interval: 1m
     input_series:
       - {series: 'up{job="strongroom", instance="a"}', values: 0x9 1x5}
@@ -142,12 +150,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom, instance: a}
             exp_annotations:
-              summary: "Coordinator a does not answer Prometheus"
-              description: "On its host: journalctl -u strongroom-coordinator -e"
+              summary: "Prometheus cannot scrape coordinator a"
+              description: "Run `journalctl -u strongroom-coordinator -e` on its host."
               runbook: docs/operations/alerts.md#strongroomcoordinatordown
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomcoordinatordown"
       - {eval_time: 11m, alertname: StrongroomCoordinatorDown}
 
-  - name: five elections, and a sixth
+  - name: five elections, then a sixth
     interval: 1m
     input_series:
       - {series: 'strongroom_raft_term{job="strongroom", instance="a"}', values: 1+1x5 6x9 7x70}
@@ -158,9 +167,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom}
             exp_annotations:
-              summary: "strongroom has had 6 elections within an hour"
-              description: "A slow disk, a busy host or a network that loses packets. The coordinators' dashboard shows which."
+              summary: "Fleet strongroom had 6 leader elections in the last hour"
+              description: "Check the Coordinators dashboard. Common causes are a slow disk, an overloaded host and packet loss."
               runbook: docs/operations/alerts.md#strongroomleaderchangesoften
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomleaderchangesoften"
       - {eval_time: 70m, alertname: StrongroomLeaderChangesOften}
 
   - name: bundles are not fetched
@@ -174,12 +184,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom, instance: a}
             exp_annotations:
-              summary: "Coordinator a lacks 2 of the bundles that points need"
-              description: "It cannot fetch them, or has no room. strongroom finding list says which."
+              summary: "Coordinator a is missing 2 of the bundles that backups need"
+              description: "The coordinator cannot fetch the bundles, or its disk is full. Run `strongroom finding list` for the cause."
               runbook: docs/operations/alerts.md#strongroombundlesmissing
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroombundlesmissing"
       - {eval_time: 72m, alertname: StrongroomBundlesMissing}
 
-  - name: a tenth is left, but for the reserve
+  - name: less than 10% is free after subtracting the reserve
     interval: 1m
     input_series:
       - {series: 'strongroom_disk_free_bytes{job="strongroom", instance="a"}', values: 200x9 105x19 200x5}
@@ -192,9 +203,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom, instance: a}
             exp_annotations:
-              summary: "Less than a tenth of the disk of a is left for bundles"
-              description: "See what fills it, with df -h and df -i."
+              summary: "Coordinator a has less than 10% of its disk available for bundles"
+              description: "Check disk and inode usage with `df -h` and `df -i`."
               runbook: docs/operations/alerts.md#strongroomdisknearlyfull
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomdisknearlyfull"
       - {eval_time: 31m, alertname: StrongroomDiskNearlyFull}
 
   - name: a disk fills in three days, one in thirty, and one is mostly empty
@@ -216,12 +228,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom, instance: a}
             exp_annotations:
-              summary: "The disk of a is full within four days, if it goes on as in the last one"
-              description: "See what fills it, with df -h. A policy that keeps less takes three days to count."
+              summary: "The disk of coordinator a will be full within four days at the current rate"
+              description: "Check disk usage with `df -h`. A retention policy that keeps fewer backups takes effect only after three days."
               runbook: docs/operations/alerts.md#strongroomdiskfullsoon
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomdiskfullsoon"
       - {eval_time: 92m, alertname: StrongroomDiskFullSoon}
 
-  - name: an old snapshot, beside a fleet without a schedule
+  - name: a snapshot is too old, and a fleet without a schedule is ignored
     interval: 1m
     input_series:
       - {series: 'strongroom_snapshot_timestamp_seconds{job="strongroom", instance="a"}', values: -172200x79 4800x9}
@@ -235,12 +248,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom}
             exp_annotations:
-              summary: "strongroom has no good scheduled snapshot of the last two days"
-              description: "strongroom snapshot status says why the last one failed."
+              summary: "Fleet strongroom has had no successful scheduled snapshot for two days"
+              description: "Run `strongroom snapshot status` to see why the last attempt failed."
               runbook: docs/operations/alerts.md#strongroomsnapshottooold
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroomsnapshottooold"
       - {eval_time: 81m, alertname: StrongroomSnapshotTooOld}
 
-  - name: nothing is scraped; then all but one metric; then all
+  - name: no metrics, then all but one, then all
     interval: 1m
     input_series:
       - {series: 'up{job="strongroom", instance="a"}', values: _x20 1x40}
@@ -264,16 +278,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "Metrics that the rules of strongroom need are absent: these rules are silent"
-              description: "No coordinator is scraped, the job has another name, metrics are dropped, or the fleet has no cluster."
+              summary: "Required strongroom metrics are missing, so other alerts cannot fire"
+              description: "Check that Prometheus scrapes the coordinators in a job named strongroom or strongroom-fleet-NAME, that relabeling drops no metrics, and that the fleet has a cluster."
               runbook: docs/operations/alerts.md#strongroommetricsabsent
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroommetricsabsent"
       - {eval_time: 34m, alertname: StrongroomMetricsAbsent}
       - eval_time: 35m
         alertname: StrongroomMetricsAbsent
         exp_alerts:
           - exp_labels: {severity: warning, job: strongroom}
             exp_annotations:
-              summary: "Metrics that the rules of strongroom need are absent: these rules are silent"
-              description: "No coordinator is scraped, the job has another name, metrics are dropped, or the fleet has no cluster."
+              summary: "Required strongroom metrics are missing, so other alerts cannot fire"
+              description: "Check that Prometheus scrapes the coordinators in a job named strongroom or strongroom-fleet-NAME, that relabeling drops no metrics, and that the fleet has a cluster."
               runbook: docs/operations/alerts.md#strongroommetricsabsent
+              runbook_url: "file:///usr/share/doc/strongroom/docs/operations/alerts.md#strongroommetricsabsent"
       - {eval_time: 41m, alertname: StrongroomMetricsAbsent}

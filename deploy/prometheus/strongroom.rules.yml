@@ -1,45 +1,53 @@
-# Whom to wake. `job` is the fleet; `member_cluster` is the cluster that is backed up, since targets often have a label
-# `cluster` of their own. Each `runbook` is a page in /usr/share/doc/strongroom.
-# After a change: promtool test rules strongroom.rules.test.yml
+# Alerting rules for strongroom. `job` identifies the fleet. `member_cluster` identifies the backed-up cluster, because
+# scrape targets often have their own `cluster` label.
+#
+# `runbook` is a path under /usr/share/doc/strongroom. `runbook_url` links to the same page: set the external label
+# `strongroom_docs_url` in prometheus.yml to the URL of your copy of docs/. The default is the installed file.
+#
+# After editing, run: promtool test rules strongroom.rules.test.yml
 groups:
   - name: strongroom-clusters
     rules:
-      # Every coordinator tells the same of clusters and findings, so one that is scraped is enough.
+      # All coordinators report the same cluster and finding metrics, so these rules need only one to be up.
       - alert: StrongroomClusterNotBackedUp
-        # Without any proved point this counts from the cluster's registration.
+        # If the cluster has no complete backup, the age is measured from its registration.
         expr: time() - max by (job, member_cluster) (strongroom_newest_point_timestamp_seconds) > 2 * 86400
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.member_cluster }} has had no proved recovery point for {{ $value | humanizeDuration }}"
-          description: "See why: strongroom backup list --cluster {{ $labels.member_cluster }}, and its agent's log."
+          summary: "Cluster {{ $labels.member_cluster }} has had no complete backup for {{ $value | humanizeDuration }}"
+          description: "Run `strongroom backup list --cluster {{ $labels.member_cluster }}` and check the agent's log."
           runbook: docs/operations/alerts.md#strongroomclusternotbackedup
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomclusternotbackedup"
 
       - alert: StrongroomAgentSilent
         expr: time() - (max by (job, member_cluster) (strongroom_cluster_agent_seen_timestamp_seconds) > 0) > 3600
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The agent of {{ $labels.member_cluster }} has not been heard for {{ $value | humanizeDuration }}"
-          description: "It does not run, or reaches no coordinator. Its log says which."
+          summary: "The agent of cluster {{ $labels.member_cluster }} has sent no heartbeat for {{ $value | humanizeDuration }}"
+          description: "The agent is not running or cannot reach any coordinator. Check its log."
           runbook: docs/operations/alerts.md#strongroomagentsilent
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomagentsilent"
 
       - alert: StrongroomAgentBackupsFail
         expr: sum by (job, member_cluster) (increase(strongroom_agent_backup_seconds_count{result="failed"}[1h])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "Backups of {{ $labels.member_cluster }} fail again and again"
-          description: "Look for backup_failed in its agent's log; strongroom explain CODE says what helps."
+          summary: "Backups of cluster {{ $labels.member_cluster }} are failing repeatedly"
+          description: "Find backup_failed in the agent's log, then run `strongroom explain CODE` with its error code."
           runbook: docs/operations/alerts.md#strongroomagentbackupsfail
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomagentbackupsfail"
 
       - alert: StrongroomFindingCritical
         expr: max by (job, kind, member_cluster, peer) (strongroom_findings_standing{severity="critical"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: &finding "Finding {{ $labels.kind }} of {{ if $labels.member_cluster }}{{ $labels.member_cluster }}{{ else if $labels.peer }}coordinator {{ $labels.peer }}{{ else }}the fleet{{ end }}"
-          description: &explained "strongroom finding list says what helps in this case; strongroom explain {{ $labels.kind }} what it means."
+          summary: &finding "Finding {{ $labels.kind }} is open for {{ if $labels.member_cluster }}cluster {{ $labels.member_cluster }}{{ else if $labels.peer }}coordinator {{ $labels.peer }}{{ else }}the fleet{{ end }}"
+          description: &explained "Run `strongroom finding list` for the suggested fix, or `strongroom explain {{ $labels.kind }}` for an explanation."
           runbook: docs/operations/alerts.md#strongroomfindingcritical
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomfindingcritical"
 
       - alert: StrongroomFindingWarning
         expr: max by (job, kind, member_cluster, peer) (strongroom_findings_standing{severity="warning"}) > 0
@@ -49,91 +57,100 @@ groups:
           summary: *finding
           description: *explained
           runbook: docs/operations/alerts.md#strongroomfindingwarning
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomfindingwarning"
 
   - name: strongroom-coordinators
     rules:
       - alert: StrongroomNoLeader
-        # Also where no coordinator answers at all.
+        # Also fires if all coordinators are down.
         expr: max by (job) (strongroom_raft_is_leader or up{job=~"strongroom(-fleet-.+)?"} * 0) < 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No coordinator of {{ $labels.job }} leads a majority: nothing is backed up"
-          description: "strongroom status says who does not answer. Start those."
+          summary: "Fleet {{ $labels.job }} has no leader and cannot commit backups"
+          description: "Run `strongroom status` to find the unreachable coordinators, and start them."
           runbook: docs/operations/alerts.md#strongroomnoleader
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomnoleader"
 
       - alert: StrongroomNoCoordinatorMayFail
-        # A fleet of fewer than three has the finding few-voters.
+        # Fleets with fewer than three voters get the few-voters finding instead.
         expr: max by (job) (strongroom_raft_voters_ready - floor((strongroom_raft_voters >= 3) / 2) - 1) == 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "If one more coordinator of {{ $labels.job }} fails, nothing is backed up"
-          description: "strongroom node list shows who does not answer the leader, or is behind."
+          summary: "Fleet {{ $labels.job }} will lose quorum if one more coordinator fails"
+          description: "Run `strongroom node list` to find the unreachable or lagging coordinators."
           runbook: docs/operations/alerts.md#strongroomnocoordinatormayfail
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomnocoordinatormayfail"
 
       - alert: StrongroomCoordinatorDown
         expr: up{job=~"strongroom(-fleet-.+)?"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Coordinator {{ $labels.instance }} does not answer Prometheus"
-          description: "On its host: journalctl -u strongroom-coordinator -e"
+          summary: "Prometheus cannot scrape coordinator {{ $labels.instance }}"
+          description: "Run `journalctl -u strongroom-coordinator -e` on its host."
           runbook: docs/operations/alerts.md#strongroomcoordinatordown
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomcoordinatordown"
 
       - alert: StrongroomLeaderChangesOften
         expr: max by (job) (changes(strongroom_raft_term[1h])) > 5
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has had {{ $value }} elections within an hour"
-          description: "A slow disk, a busy host or a network that loses packets. The coordinators' dashboard shows which."
+          summary: "Fleet {{ $labels.job }} had {{ $value }} leader elections in the last hour"
+          description: "Check the Coordinators dashboard. Common causes are a slow disk, an overloaded host and packet loss."
           runbook: docs/operations/alerts.md#strongroomleaderchangesoften
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomleaderchangesoften"
 
       - alert: StrongroomBundlesMissing
-        # They are fetched by itself, which takes a while.
+        # Missing bundles are fetched automatically, which takes time.
         expr: strongroom_bundles_missing > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Coordinator {{ $labels.instance }} lacks {{ $value }} of the bundles that points need"
-          description: "It cannot fetch them, or has no room. strongroom finding list says which."
+          summary: "Coordinator {{ $labels.instance }} is missing {{ $value }} of the bundles that backups need"
+          description: "The coordinator cannot fetch the bundles, or its disk is full. Run `strongroom finding list` for the cause."
           runbook: docs/operations/alerts.md#strongroombundlesmissing
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroombundlesmissing"
 
       - alert: StrongroomDiskNearlyFull
         expr: (strongroom_disk_free_bytes - strongroom_disk_reserve_bytes) / strongroom_disk_size_bytes < 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Less than a tenth of the disk of {{ $labels.instance }} is left for bundles"
-          description: "See what fills it, with df -h and df -i."
+          summary: "Coordinator {{ $labels.instance }} has less than 10% of its disk available for bundles"
+          description: "Check disk and inode usage with `df -h` and `df -i`."
           runbook: docs/operations/alerts.md#strongroomdisknearlyfull
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomdisknearlyfull"
 
       - alert: StrongroomDiskFullSoon
-        # On a disk that is mostly empty a night's backups are no trend.
+        # Ignores disks that are less than half full, where one night's backups would distort the forecast.
         expr: |
           predict_linear(strongroom_disk_free_bytes[1d], 4 * 86400) < strongroom_disk_reserve_bytes
           and strongroom_disk_free_bytes < strongroom_disk_size_bytes / 2
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full within four days, if it goes on as in the last one"
-          description: "See what fills it, with df -h. A policy that keeps less takes three days to count."
+          summary: "The disk of coordinator {{ $labels.instance }} will be full within four days at the current rate"
+          description: "Check disk usage with `df -h`. A retention policy that keeps fewer backups takes effect only after three days."
           runbook: docs/operations/alerts.md#strongroomdiskfullsoon
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomdiskfullsoon"
 
       - alert: StrongroomSnapshotTooOld
-        # Also where a schedule has never given one.
+        # Also fires if no scheduled snapshot has ever succeeded.
         expr: |
           time() - max by (job) (strongroom_snapshot_timestamp_seconds) > 2 * 86400
           and max by (job) (strongroom_snapshot_scheduled) == 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} has no good scheduled snapshot of the last two days"
-          description: "strongroom snapshot status says why the last one failed."
+          summary: "Fleet {{ $labels.job }} has had no successful scheduled snapshot for two days"
+          description: "Run `strongroom snapshot status` to see why the last attempt failed."
           runbook: docs/operations/alerts.md#strongroomsnapshottooold
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroomsnapshottooold"
 
       - alert: StrongroomMetricsAbsent
-        # A rule whose metric is absent is silent. Where nothing is scraped at all, this fires once.
+        # A rule cannot fire without its metrics. If nothing is scraped at all, this produces a single alert.
         expr: |
           absent(up{job=~"strongroom(-fleet-.+)?"} == 1)
           or max by (job) (up{job=~"strongroom(-fleet-.+)?"} == 1) unless (
@@ -154,6 +171,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Metrics that the rules of strongroom need are absent: these rules are silent"
-          description: "No coordinator is scraped, the job has another name, metrics are dropped, or the fleet has no cluster."
+          summary: "Required strongroom metrics are missing, so other alerts cannot fire"
+          description: "Check that Prometheus scrapes the coordinators in a job named strongroom or strongroom-fleet-NAME, that relabeling drops no metrics, and that the fleet has a cluster."
           runbook: docs/operations/alerts.md#strongroommetricsabsent
+          runbook_url: "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}/operations/alerts.md#strongroommetricsabsent"

@@ -262,12 +262,12 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     for cluster in &status.clusters {
         let name = [("member_cluster", &*cluster.cluster.as_ref().expect("a cluster").name)];
         let [points, bytes] = [cluster.points, cluster.stored_bytes].map(proto::metric::as_f64);
-        watchers.shows(("fleet/Points by cluster", 0), &name, points).await;
+        watchers.shows(("fleet/Backups by cluster", 0), &name, points).await;
         watchers.shows(("fleet/Stored bytes by cluster", 0), &name, bytes).await;
     }
     watchers.shows(("fleet/Not backed up", 0), &[], 0.0).await;
-    watchers.shows(("cluster/Its size", 0), &[], 20_000.0).await;
-    let may_fail = ("fleet/Coordinators that may still fail", 0);
+    watchers.shows(("cluster/Last backup size", 0), &[], 20_000.0).await;
+    let may_fail = ("fleet/Failure tolerance", 0);
     watchers.shows(may_fail, &[], 1.0).await;
     is_well_formed(&fleet.node(1).metrics_address()).await;
     is_well_formed(&agent_metrics.address()).await;
@@ -281,7 +281,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     std::fs::write(&file, noise(300_000, 3)).expect("written");
     let fail = async || assert_ne!(agent.try_backup().await.exit, 0);
     watchers.fires_by("AgentBackupsFail", &of_mill, fail).await;
-    watchers.shows(("cluster/Its size", 0), &[], 20_000.0).await;
+    watchers.shows(("cluster/Last backup size", 0), &[], 20_000.0).await;
     std::fs::write(&file, noise(20_000, 5)).expect("written");
     agent.backup().await;
 
@@ -302,7 +302,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     harbour.backup(&address, &[Content::file("a", &noise(50_000, 4))]).await;
     watchers.fires("FindingCritical", &[("kind", "disk-full"), ("peer", "3")]).await;
     watchers.fires("BundlesMissing", &of_third).await;
-    watchers.shows(("fleet/First disk full in", 0), &[], 0.0).await;
+    watchers.shows(("fleet/Time until disk full", 0), &[], 0.0).await;
     std::fs::remove_file(other).expect("removed");
 
     // One follower is gone, and the other stands still: the leader goes on, and reaches nobody.

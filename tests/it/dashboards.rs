@@ -29,6 +29,10 @@ const NOT_SHOWN: [&str; 16] = [
     "strongroom_uploads_total",
 ];
 
+/// The template that starts every `runbook_url`.
+const RUNBOOK_BASE: &str =
+    "{{ or $externalLabels.strongroom_docs_url `file:///usr/share/doc/strongroom/docs` }}";
+
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
@@ -122,6 +126,8 @@ fn dashboards_every_rule_has_a_runbook_a_test_and_a_word_when_its_metric_is_abse
         let name = text(&rule["alert"]);
         let runbook = format!("docs/operations/alerts.md#{}", name.to_lowercase());
         assert_eq!(rule["annotations"]["runbook"], runbook);
+        let url = runbook.replacen("docs", RUNBOOK_BASE, 1);
+        assert_eq!(rule["annotations"]["runbook_url"], url);
         assert!(page.contains(&format!("\n## {name}\n")), "{name} has no runbook");
         let cases = list(&tested["tests"]).iter().flat_map(|test| list(&test["alert_rule_test"]));
         let cases = cases.filter(|case| case["alertname"] == name);

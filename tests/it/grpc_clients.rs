@@ -67,7 +67,7 @@ async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_re
         command.stderr(std::fs::File::create(out.with_extension("errors")).expect("a file"));
         (command.spawn().expect("it starts"), out)
     });
-    let mut expected = vec![format!("harbour has {first} points")];
+    let mut expected = vec![format!("harbour has {first} backups")];
     for round in 0..4 {
         match round {
             2 => {

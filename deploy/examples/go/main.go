@@ -1,4 +1,6 @@
-// The ten clusters that are most behind, then each new point: client FLEET_ID OPERATOR_DIR HOST:PORT...
+// Lists the ten clusters with the oldest backups, then prints each new backup.
+//
+// Usage: client FLEET_ID OPERATOR_DIR HOST:PORT...
 package main
 
 import (
@@ -18,11 +20,11 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-const timeout = 10 * time.Second // a healthy coordinator answers a watch at least every 5 seconds
+const timeout = 10 * time.Second // a healthy coordinator sends a watch response at least every 5 seconds
 
-var after *pb.ReadInfo // the place in the log up to which all is known
+var after *pb.ReadInfo // the log position to resume the watch from
 
-func follow(fleetID, dir, address string) error {
+func listAndWatch(fleetID, dir, address string) error {
 	ca, errCA := os.ReadFile(dir + "/ca.pem")
 	own, errOwn := tls.LoadX509KeyPair(dir+"/operator.pem", dir+"/operator.key")
 	config := &tls.Config{ServerName: "coordinator." + fleetID + ".strongroom.internal", RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{own}}
@@ -43,7 +45,7 @@ func follow(fleetID, dir, address string) error {
 			return err
 		}
 		for _, row := range page.Clusters {
-			fmt.Printf("%s has %d points\n", row.Cluster.Name, row.Points)
+			fmt.Printf("%s has %d backups\n", row.Cluster.Name, row.Points)
 		}
 		after = page.Read
 	}
@@ -66,7 +68,7 @@ func follow(fleetID, dir, address string) error {
 
 func main() {
 	for turn, addresses := 0, os.Args[3:]; ; turn++ {
-		err := follow(os.Args[1], os.Args[2], addresses[turn%len(addresses)])
+		err := listAndWatch(os.Args[1], os.Args[2], addresses[turn%len(addresses)])
 		if log.Print(err); status.Code(err) == codes.OutOfRange {
 			after = nil
 		}

@@ -1,4 +1,7 @@
-"""The ten clusters that are most behind, then each new point: client.py FLEET_ID OPERATOR_DIR HOST:PORT..."""
+"""Lists the ten clusters with the oldest backups, then prints each new backup.
+
+Usage: client.py FLEET_ID OPERATOR_DIR HOST:PORT...
+"""
 import itertools, pathlib, sys, threading, time
 import grpc
 
@@ -6,22 +9,22 @@ fleet, fleet_rpc = grpc.protos_and_services("strongroom/v1/fleet.proto")
 updates, updates_rpc = grpc.protos_and_services("strongroom/v1/updates.proto")
 fleet_id, directory, *addresses = sys.argv[1:]
 options = [("grpc.ssl_target_name_override", f"coordinator.{fleet_id}.strongroom.internal")]
-after = None  # the place in the log up to which all is known
-TIMEOUT = 10  # seconds; a healthy coordinator answers a watch at least every 5
+after = None  # the log position to resume the watch from
+TIMEOUT = 10  # seconds; a healthy coordinator sends a watch response at least every 5 seconds
 
 
-def answers(watch):
-    """Yields the answers of a watch, and cancels it when the coordinator is silent for too long."""
+def responses(watch):
+    """Yields the responses of a watch, and cancels it when the coordinator is silent for too long."""
     while True:
         watchdog = threading.Timer(TIMEOUT, watch.cancel)
         watchdog.start()
         try:
-            answer = next(watch, None)
+            response = next(watch, None)
         finally:
             watchdog.cancel()
-        if answer is None:
+        if response is None:
             return
-        yield answer
+        yield response
 
 
 for address in itertools.cycle(addresses):
@@ -32,13 +35,13 @@ for address in itertools.cycle(addresses):
                 request = fleet.ListClusterStatusesRequest(order="CLUSTER_ORDER_OLDEST_PROVED", page_size=10)
                 page = fleet_rpc.FleetStub(channel).ListClusterStatuses(request, timeout=TIMEOUT)
                 for row in page.clusters:
-                    print(f"{row.cluster.name} has {row.points} points", flush=True)
+                    print(f"{row.cluster.name} has {row.points} backups", flush=True)
                 after = page.read
-            for answer in answers(updates_rpc.UpdatesStub(channel).Watch(updates.WatchRequest(after=after))):
-                for update in answer.updates:
+            for response in responses(updates_rpc.UpdatesStub(channel).Watch(updates.WatchRequest(after=after))):
+                for update in response.updates:
                     if update.HasField("point"):
                         print(f"{update.cluster_name}@{update.point.sequence}", flush=True)
-                after = answer.read
+                after = response.read
         except grpc.RpcError as error:
             print(address, error.details(), file=sys.stderr)
             after = None if error.code() == grpc.StatusCode.OUT_OF_RANGE else after
