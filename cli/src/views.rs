@@ -1,4 +1,4 @@
-//! What verbs print: one struct per thing, its JSON form (stable, described in `docs/commands.md`)
+//! What verbs print: one struct per thing, its JSON form (stable, described in `docs/reference/json.md`)
 //! and its lines for people. Converted from the protocol's messages here and nowhere else.
 
 mod audit;

@@ -101,6 +101,19 @@ fn pages() -> Vec<PathBuf> {
         .collect()
 }
 
+#[test]
+fn tidy_summary_lists_every_page() {
+    let docs = workspace().join("docs");
+    let summary = std::fs::read_to_string(docs.join("SUMMARY.md")).expect("SUMMARY.md exists");
+    let missing: Vec<String> = pages()
+        .iter()
+        .filter_map(|page| page.strip_prefix(&docs).ok())
+        .map(|page| page.display().to_string())
+        .filter(|page| page != "SUMMARY.md" && !summary.contains(&format!("]({page})")))
+        .collect();
+    assert!(missing.is_empty(), "add these pages to docs/SUMMARY.md: {missing:?}");
+}
+
 /// What a heading is called in links.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim().to_lowercase();
