@@ -17,6 +17,7 @@ use crate::enroll::{Enrolled, cluster_token, loopback, text};
 /// `erasure.rs`.
 const COMMANDS: &[&str] = &[
     "audit list",
+    "audit list -o wide",
     "backup diff harbour@1 harbour@3 --kek DIR/harbour/state/kek.key",
     "backup history menu --cluster harbour --kek DIR/harbour/state/kek.key",
     "backup history menu --brief --cluster harbour --kek DIR/harbour/state/kek.key",
@@ -32,6 +33,7 @@ const COMMANDS: &[&str] = &[
     "cluster list",
     "cluster list -o wide",
     "cluster pending",
+    "cluster pending -o wide",
     "cluster show harbour",
     "consul list FIXTURES/archive/tests/fixtures/consul/consul-1.7.3.snap",
     "explain",
