@@ -88,7 +88,7 @@ pub struct ListArgs {
     /// Maximum number of events. 0 means unlimited
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     pub limit: u64,
-    /// Accept a possibly stale response from one coordinator, without a quorum
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
     /// Read the events from an audit export or a snapshot instead of the coordinators

@@ -111,7 +111,7 @@ pub struct RevokeArgs {
 /// Arguments of `operator list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Accept a possibly stale response from one coordinator, without a quorum
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }

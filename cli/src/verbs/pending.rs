@@ -58,7 +58,7 @@ pub enum Verb {
 /// Arguments of `pending list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Accept a possibly stale response from one coordinator, without a quorum
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }

@@ -24,7 +24,7 @@ use crate::{operator, verbs};
 pub struct ErasedArgs {
     /// Show only deleted clusters with this name
     pub name: Option<String>,
-    /// Accept a possibly stale response from one coordinator, without a quorum
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }

@@ -24,7 +24,7 @@ pub struct StatusArgs {
     /// Describe this recovery.pub file without contacting the coordinators
     #[arg(long, value_name = "FILE", conflicts_with = "stale")]
     pub recovery_pub: Option<PathBuf>,
-    /// Accept a possibly stale response from one coordinator, without a quorum
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }

@@ -25,7 +25,7 @@ const LOOK: Duration = Duration::from_millis(250);
 /// Arguments of `node list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Accept a possibly stale response from one coordinator, without a quorum
+    /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
     pub stale: bool,
 }
