@@ -56,7 +56,11 @@ impl Story<'_> {
         let killed = now();
         let leader_name = COORDINATORS[leader];
         let bytes = ByteCount::new(upload.number("bytes").unwrap_or(0));
-        self.narrator.detail(&format!("Killed the leader {leader_name} (PID {pid}, term {term}) with SIGKILL while {} was receiving {bytes}.", upload.server))?;
+        self.narrator.detail(&format!(
+            "Killed the leader {leader_name} (PID {pid}, term {term}) with SIGKILL while {} \
+             was receiving {bytes}.",
+            upload.server
+        ))?;
         let (point, tries) = self.acknowledged(running, &arguments).await?;
         let committed = self.wait_for_commit(&logs, begun, &point).await?;
         require_order(&upload, killed, &committed)?;

@@ -150,7 +150,13 @@ impl Story<'_> {
     pub(super) async fn first_backup(&mut self, source: &Tree) -> Result<Point> {
         self.narrator.begin("the first backup");
         let point = self.backup().await?;
-        self.narrator.say(&format!("Backed up {} as {} ({}). The agent encrypts each backup, so the coordinators cannot read it.", count(source.len(), "item"), point.name, ByteCount::new(point.added_bytes)))?;
+        self.narrator.say(&format!(
+            "Backed up {} as {} ({}). The agent encrypts each backup, so the \
+             coordinators cannot read it.",
+            count(source.len(), "item"),
+            point.name,
+            ByteCount::new(point.added_bytes)
+        ))?;
         Ok(point)
     }
 
@@ -210,9 +216,10 @@ impl Story<'_> {
         let selection = [OsStr::new("--point"), OsStr::new(&newest.name)];
         self.restore(&selection, &to, OpenWith::Kek, latest).await?;
         self.narrator.say(&format!(
-            "{} is unchanged, and {} matches it.",
-            agent::shown::path(&job.source),
-            agent::shown::path(&job.out)
+            "Restored {} ({}, {}). It matches the files that were backed up.",
+            newest.name,
+            count(latest.len(), "item"),
+            ByteCount::new(latest.bytes())
         ))
     }
 
@@ -222,7 +229,7 @@ impl Story<'_> {
         require_equal(original, &job.source)?;
         require_equal(original, &job.out)?;
         self.narrator.say(&format!(
-            "{} was never changed, and {} equals it",
+            "{} is unchanged, and {} matches it.",
             agent::shown::path(&job.source),
             agent::shown::path(&job.out)
         ))

@@ -28,7 +28,10 @@ impl Story<'_> {
         let refusals = self.probe().await;
         self.start_agent().await?;
         let [without, with_an_old_one] = refusals?;
-        self.narrator.detail(&format!("The coordinators rejected a backup without keys ({without}) and one with outdated keys ({with_an_old_one})."))
+        self.narrator.detail(&format!(
+            "The coordinators rejected a backup without keys ({without}) and one with \
+             outdated keys ({with_an_old_one})."
+        ))
     }
 
     async fn probe(&self) -> Result<[Code; 2]> {

@@ -36,7 +36,10 @@ pub(super) async fn tell(story: &mut Story<'_>, interrupted: &CancellationToken)
     match story.state.saved.live_cluster.clone() {
         None => story.tell_all().await?,
         Some(live) => {
-            story.narrator.say("Skipped the tour, which has already run here. To see it again, pass a new --data directory.")?;
+            story.narrator.say(
+                "Skipped the tour, which has already run here. To see it again, pass a new \
+                 --data directory.",
+            )?;
             story.resume_cluster(&live)?;
             story.narrator.begin("starting the agent");
             story.start_agent().await?;
@@ -156,7 +159,11 @@ impl Story<'_> {
             ));
         }
         let point = self.backup().await?;
-        self.narrator.say(&format!("Restored the old password from {}, without touching anything else. Backup {} has the result.", first.name, point.name))?;
+        self.narrator.say(&format!(
+            "Restored the old password from {}, without touching anything else. Backup {} \
+             has the result.",
+            first.name, point.name
+        ))?;
         Ok(point)
     }
 
@@ -172,7 +179,11 @@ impl Story<'_> {
         self.state.saved.live_cluster = Some(name.clone());
         self.state.saved.lost_cluster = Some((lost.to_owned(), first.committed.clone()));
         self.state.save()?;
-        self.narrator.say(&format!("Restarted the coordinators, and enrolled the restored files as cluster {name} (backup {}).", point.name))
+        self.narrator.say(&format!(
+            "Restarted the coordinators, and enrolled the restored files as cluster {name} \
+             (backup {}).",
+            point.name
+        ))
     }
 
     /// Where everything listens, and what to try.
