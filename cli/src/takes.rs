@@ -37,7 +37,6 @@ pub(crate) fn of(verb: &str, option: &Arg) -> Option<Takes> {
         (_, "backup diff", "old" | "new") => Some(Takes::Point),
         (_, _, "cluster" | "cluster_name") | ("cluster", _, "name") => Some(Takes::Cluster),
         ("finding", _, "kind") => Some(Takes::Finding),
-        (_, "audit list", "cluster_name") => Some(Takes::Cluster),
         ("explain", _, "word") => Some(Takes::FindingOrCode),
         (_, _, "kek") => file(&[K::Kek]),
         (_, _, "signing_key") => file(&[K::SigningKey]),

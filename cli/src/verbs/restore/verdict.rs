@@ -52,12 +52,14 @@ fn problem(report: &Report, code: Code) -> CliError {
     let words = match (code, report.count(Outcome::Failed)) {
         (Code::Partial, 0) => {
             let unread = report.count(Outcome::NotCompared);
-            format!("{} could not be compared with the backup", count(unread, "item"))
+            format!("{} could not be compared with the backup", count(unread as u64, "item"))
         }
-        (Code::Partial, failed) => format!("{} could not be restored", count(failed, "item")),
+        (Code::Partial, failed) => {
+            format!("{} could not be restored", count(failed as u64, "item"))
+        }
         _ => {
             let unequal = report.count(Outcome::NotEqual);
-            format!("{} did not match the backup after the restore", count(unequal, "item"))
+            format!("{} did not match the backup after the restore", count(unequal as u64, "item"))
         }
     };
     let remedy = "fix the problems that the report lists, then run the restore again";
