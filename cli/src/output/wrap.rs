@@ -6,7 +6,11 @@ const PROGRAMS: [&str; 5] = ["strongroom", "kubectl", "systemctl", "helm", "curl
 /// Wraps the lines of `text` that are prose. Tables, indented data and commands stay as they are.
 pub(super) fn prose(text: &str, columns: usize) -> String {
     let wrap = |line: &str| {
-        let sentence = line.strip_prefix("  help: ").unwrap_or(line);
+        // An indented summary, such as "  28 to create, 0 to overwrite".
+        let counts = line
+            .strip_prefix("  ")
+            .filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()) && rest.contains(", "));
+        let sentence = line.strip_prefix("  help: ").or(counts).unwrap_or(line);
         let is_prose = sentence.starts_with(|c: char| c.is_alphanumeric() || c == '`')
             && !sentence.contains("  ")
             && !words(sentence).any(|word| PROGRAMS.contains(&word));
@@ -57,6 +61,7 @@ mod tests {
 
     #[test]
     fn prose_wraps_between_words() {
+        assert_eq!(prose("  2 to create, 0 skipped", 16), "  2 to create, 0\n  skipped");
         assert_eq!(prose("by the agent's clock\n", 16), "by the agent's\n  clock\n");
         assert_eq!(
             prose("  help: run `strongroom node scrub` again", 16),
