@@ -19,6 +19,8 @@ const PRUNE_MS: u64 = 6_000;
 /// Corrupts at most one bundle per cluster, checks every later state, and restores a backup of each.
 pub fn corrupt_new_bundles(world: &mut World) {
     let Some(mut seen) = world.checks.newest() else { return };
+    // Otherwise the agents overwrite the affected files before retention can do any harm.
+    world.oracle.make_sources_append_only();
     let corrupt_until = world.now + CORRUPT_MS;
     let mut end = corrupt_until;
     let mut corrupted: BTreeMap<ClusterId, BundleId> = BTreeMap::new();

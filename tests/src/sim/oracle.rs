@@ -40,6 +40,7 @@ struct Inner {
     failure: Option<String>,
     opened: u64,
     holds: Vec<AcknowledgedHold>,
+    is_append_only: bool,
 }
 
 /// The book of all clients. Clones are the same.
@@ -58,6 +59,17 @@ impl Oracle {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// From now on agents only add files, so every backup depends on the bundles of the earlier ones.
+    pub fn make_sources_append_only(&self) {
+        self.lock().is_append_only = true;
+    }
+
+    /// Whether [`Oracle::make_sources_append_only`] was called.
+    #[must_use]
+    pub fn are_sources_append_only(&self) -> bool {
+        self.lock().is_append_only
     }
 
     /// Says that something happened that never may. The first one counts.

@@ -84,8 +84,8 @@ impl Site {
         Self { cluster: self.cluster.clone(), directory }
     }
 
-    /// Changes a few files, as time goes on.
-    fn change(&self, files: &mut Files, random: &mut fastrand::Rng, now: SystemTime) {
+    /// Creates, overwrites or deletes a few files.
+    fn change(&self, files: &mut Files, random: &mut fastrand::Rng) {
         for _ in 0..random.u64(0..4) {
             let name = match random.u8(0..8) {
                 0 => "store.key".to_owned(),
@@ -99,12 +99,20 @@ impl Site {
                 continue;
             }
             let length = if name == "large" { 20_000 } else { random.usize(0..300) };
-            let noise: Vec<u8> = (0..length).map(|_| random.u8(..)).collect();
-            let content = [MARK.as_bytes(), &noise].concat();
-            std::fs::write(self.source().join(&name), &content).expect("a file can be written");
-            files.insert(name, content);
+            self.write(files, name, length, random);
         }
-        for name in files.keys() {
+    }
+
+    fn write(&self, files: &mut Files, name: String, length: usize, random: &mut fastrand::Rng) {
+        let noise: Vec<u8> = (0..length).map(|_| random.u8(..)).collect();
+        let content = [MARK.as_bytes(), &noise].concat();
+        std::fs::write(self.source().join(&name), &content).expect("a file can be written");
+        files.insert(name, content);
+    }
+
+    /// Sets modification times from the simulated clock, so that runs are reproducible.
+    fn set_times<'a>(&self, names: impl IntoIterator<Item = &'a String>, now: SystemTime) {
+        for name in names {
             let file = std::fs::File::open(self.source().join(name)).expect("it is there");
             file.set_modified(now).expect("a file's time can be set");
         }
@@ -143,9 +151,19 @@ pub async fn back_up(
     loop {
         tokio::time::sleep(Duration::from_millis(random.u64(200..3000))).await;
         let now = Duration::from_millis(env.clock.now().as_millis());
-        site.change(&mut files, &mut random, SystemTime::UNIX_EPOCH + now);
+        let is_append_only = oracle.are_sources_append_only();
+        if is_append_only {
+            let name = format!("added-{}", files.len());
+            site.write(&mut files, name.clone(), 20_000, &mut random);
+            // A new modification time would make the agent upload the other files again.
+            site.set_times([&name], SystemTime::UNIX_EPOCH + now);
+        } else {
+            site.change(&mut files, &mut random);
+            site.set_times(files.keys(), SystemTime::UNIX_EPOCH + now);
+        }
         let content = Arc::new(files.clone());
-        let request = BackupRequest { full: random.u8(0..20) == 0, ..BackupRequest::default() };
+        let full = !is_append_only && random.u8(0..20) == 0;
+        let request = BackupRequest { full, ..BackupRequest::default() };
         match engine.run(request, Arc::new(NoProgress)).await {
             Ok(point) => {
                 trace.note(format!("acknowledged {}@{}", site.cluster, point.sequence));
