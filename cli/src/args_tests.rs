@@ -101,7 +101,13 @@ fn an_option_that_needs_another_is_refused_without_it_whatever_else_is_there() {
             for needed in alone.iter().filter(|name| !always.contains(name)) {
                 needs += 1;
                 // Alone with what the verb always asks for, and beside each of the others.
-                let beside = options.iter().filter(|other| name(other.0) != *needed);
+                // A required group is written as `<--flag|POSITIONAL>`.
+                let is_in_group = |other: &str| {
+                    needed.contains('|') && needed.contains(other.trim_matches(['[', ']']))
+                };
+                let beside = options
+                    .iter()
+                    .filter(|other| name(other.0) != *needed && !is_in_group(&name(other.0)));
                 if let Some(other) = beside
                     .clone()
                     .find(|other| goes_without(verb, &options, &[*option, **other], needed))

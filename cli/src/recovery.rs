@@ -190,8 +190,8 @@ pub(crate) fn explain(error: &CombineError, places: &[&str]) -> CliError {
         CombineError::TooFew { set, found } => (
             error.to_string(),
             format!(
-                "pass {} more from this set",
-                count(u64::from(set.threshold()) - *found as u64, "share")
+                "pass {} from this set",
+                count(u64::from(set.threshold()) - *found as u64, "more share")
             ),
         ),
         CombineError::OddOne { at, .. } => {

@@ -243,7 +243,11 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     watchers.shows(("fleet/Not backed up", 0), &[], 2.0).await;
     std::fs::create_dir_all(&snapshots).expect("made");
     let is_empty = [("member_cluster", "mill"), ("kind", "source-empty")];
-    watchers.fires("FindingWarning", &is_empty).await;
+    // The silent agent of the other cluster raises a warning too, at an unspecified time.
+    let warning = r#"ALERTS{alertstate="firing", alertname="StrongroomFindingWarning",
+        member_cluster="mill", kind="source-empty"}"#;
+    eventually(async || watchers.is(warning, |found| found.len() == 1).await).await;
+    watchers.fired.insert("StrongroomFindingWarning".to_owned());
     watchers.shows(("fleet/Findings", 0), &is_empty, 1.0).await;
     watchers.shows(("cluster/Findings", 0), &is_empty[1..], 1.0).await;
     // It knows its last good backup from before its start.

@@ -138,7 +138,7 @@ async fn operations_all_lost_is_followed_word_by_word() {
         ("SHARE_3", text(&four)),
         ("ADDRESS", &addresses[0]),
     ];
-    assert!(page.run_in(&hosts[0], &variables).await.contains("good"));
+    assert!(page.run_in(&hosts[0], &variables).await.contains("intact"));
     page.run_in(&hosts[0], &variables).await;
     let log = agent.directory.join("log.json");
     until_so("the agent hears that the fleet is empty", async || {

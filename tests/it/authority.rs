@@ -112,7 +112,9 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
 
     // On the connection that was open, and on a new one.
     let refused = open.get_status(request).await.answer();
-    assert_eq!(refused.expect_err("it has ended").code(), Code::Unauthenticated);
+    // If the coordinator has closed the connection meanwhile, the new handshake fails instead.
+    let code = refused.expect_err("the CA is no longer trusted").code();
+    assert!(matches!(code, Code::Unauthenticated | Code::WrongFleet), "{code:?}");
     let again = Party::with(&self::thief(&fleet, &stolen));
     assert!(again.fleet(&address).get_status(request).await.answer().is_err());
     until_so("agents trust the new root alone", async || {

@@ -71,6 +71,7 @@ pub struct CheckArgs {
   # Show why each backup of a cluster would be kept or pruned
   strongroom policy diff fleet.yaml --cluster harbour --backups")]
 #[command(group(clap::ArgGroup::new("clusters").args(["cluster", "selector"])))]
+#[command(group(clap::ArgGroup::new("scope").args(["points", "selector"])))]
 pub struct DiffArgs {
     /// The policy file, or `default` for the built-in policy
     pub file: PathBuf,

@@ -203,9 +203,9 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             7,
             "KEY_MISSING",
             vec![
-                format!("any 3 of the 5 of set {set}"),
+                format!("any 3 of the 5 shares of set {set}"),
                 "2 of the 3".into(),
-                "1 share more".into(),
+                "1 more share".into(),
             ],
         ),
         (
@@ -401,7 +401,7 @@ fn key_attest_checks_one_share_alone() {
         ("forged", "recovery.pub", "DAMAGED", "forged: share 2 of set"),
         ("short", "recovery.pub", "KEY_TOO_SHORT", "short: the share is truncated"),
         ("share-1", "recovery-v1.pub", "KEY_MISSING", "this recovery.pub records no shares"),
-        ("share-1", "share-2", "WRONG_KEY", "share-2 is a share of a recovery key, not a public"),
+        ("share-1", "share-2", "WRONG_KEY", "share-2 is a recovery key share, not a public"),
         ("share-1", "absent", "KEY_MISSING", "absent"),
     ] {
         let ran = attest(file, public);

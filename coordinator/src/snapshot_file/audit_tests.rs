@@ -74,7 +74,11 @@ fn audit_in_a_snapshot_is_recomputed_from_the_first_entry_to_the_last() {
         ("out of order", vec![entry(1), entry(0)], "does not continue"),
         ("twice", vec![entry(0), entry(0)], "does not continue"),
         ("swapped entries", vec![entry(0), (audit_entry_name(1), forged.encode())], "was expected"),
-        ("a changed entry", vec![entry(0), (audit_entry_name(1), changed.encode())], "hash chain"),
+        (
+            "a changed entry",
+            vec![entry(0), (audit_entry_name(1), changed.encode())],
+            "does not end",
+        ),
         ("more than the state", vec![entry(0), entry(1), renamed(1, 2)], "name"),
         (
             "no segment",

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{Detail, judge, selectors};
 use crate::context::Context;
-use crate::error::{CliError, Result};
+use crate::error::Result;
 use crate::selector::ClusterArgs;
 use crate::views::policy::{ClusterVerdictView, SetView};
 use crate::{listing, operator, views, when};
@@ -28,7 +28,7 @@ pub struct ShowArgs {
     #[command(flatten)]
     clusters: ClusterArgs,
     /// List each backup of the cluster, and why it is kept or pruned
-    #[arg(long, visible_alias = "backups", requires = "one_cluster")]
+    #[arg(long, visible_alias = "backups", requires = "one_cluster", conflicts_with = "selector")]
     points: bool,
     /// Read from any one coordinator, without a quorum; the result may be out of date
     #[arg(long)]
@@ -61,12 +61,6 @@ pub(crate) async fn policies(client: &FleetClient, stale: bool) -> Result<v1::Ge
 
 pub(super) async fn run(arguments: &ShowArgs, context: &Context) -> Result<()> {
     let selector = arguments.clusters.selector.parse()?;
-    // clap waives `requires` when the required argument conflicts with one that was given.
-    if arguments.points && !selector.is_empty() {
-        return Err(CliError::usage(
-            "--backups needs one cluster, and cannot be used with --selector",
-        ));
-    }
     let (_, client) = operator::connect(context)?;
     let stale = arguments.stale;
     let found = policies(&client, stale).await?;

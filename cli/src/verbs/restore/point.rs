@@ -185,7 +185,7 @@ mod tests {
             "backup harbour@7, committed 2026-11-21 14:05:30 (60s ago), taken 2026-11-21 14:05:25 by the \
              agent's clock, 2 items\n"
         );
-        let warning = "\n  warning: taken 3h after it was committed: ";
+        let warning = "\n  warning: taken 3h after it was committed, ";
         assert!(head(1_795_280_730_125, false).contains(warning));
         assert!(!head(1_795_280_730_125, true).contains("warning"));
     }
