@@ -19,8 +19,8 @@ proto_types::finding_kinds! {
          a single address in operator.toml) and compare the results. When you know the cause, run \
          `strongroom finding clear`";
     /// One coordinator acknowledged a backup, but another did not have it. One of the two is faulty or
-    /// compromised. Unless a third coordinator confirmed the backup, the agent repeated it at the
-    /// coordinator that did not have it.
+    /// compromised. The agent then asked a third coordinator. If that one did not confirm the backup
+    /// either, the agent sent it again to the coordinator that lacked it.
     POINT_DISPUTED = "point-disputed", Critical, ByPerson,
         "run `strongroom backup list` against each coordinator (list a single address in \
          operator.toml) and compare the results. If one is compromised, see \

@@ -338,7 +338,7 @@ async fn agent_of_an_unknown_cluster(fleet: &Founded, address: &str) {
     let found = found.as_array().expect("a list").iter();
     let mut found = found.filter(|finding| finding["kind"] == "cluster-unknown");
     let said = found.next().expect("people are told").to_string();
-    assert!(said.contains("late-host (127.0.0.1)") && said.contains("cluster enroll"), "{said}");
+    assert!(said.contains("late-host (127.0.0.1") && said.contains("cluster enroll"), "{said}");
 }
 
 #[tokio::test]

@@ -108,7 +108,7 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
         ("VOLUME", text(&volume)),
     ];
     let mut page = Runbook::open(&fleet, "neuvector-lost.md", &fleet.addresses());
-    assert!(page.run(&variables).await.contains("proved"));
+    assert!(page.run(&variables).await.contains(" complete"));
     let plan = page.run(&variables).await;
     assert!(plan.contains("NvClusterSecurityRule/late (after the import, from backup"), "{plan}");
     assert_eq!(neuvector.starts(), 2);

@@ -424,7 +424,7 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
         ("SAFETY", text(&safety)),
     ];
     let mut page = Runbook::open(&fleet, "vault-lost.md", &fleet.addresses());
-    assert!(page.run(&variables).await.contains("proved"));
+    assert!(page.run(&variables).await.contains(" complete"));
     assert!(page.run(&variables).await.contains("2 to create"));
     let printed =
         match select(Box::pin(page.run(&variables)), Box::pin(unseal_on(&server, &fresh, prefix)))

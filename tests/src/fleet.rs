@@ -458,8 +458,13 @@ impl Fleet {
     pub fn assert_quiet(&self, allowed: &[&str]) {
         for node in &self.nodes {
             for event in node.log().events() {
+                // openraft logs this when a heartbeat response arrives after the leader has stepped down.
+                let is_late_heartbeat =
+                    event.field("message").contains("failed to send Seen a higher vote");
                 assert!(
-                    event.level() != "ERROR" || allowed.contains(&event.name()),
+                    event.level() != "ERROR"
+                        || is_late_heartbeat
+                        || allowed.contains(&event.name()),
                     "unexpected in the log of node {}: {}",
                     node.id,
                     event.line()

@@ -53,8 +53,8 @@ pub enum Verb {
     History(history::HistoryArgs),
     /// Check that backups are intact
     ///
-    /// Downloads every bundle and checks its checksum and signature. With a key, also decrypts all
-    /// contents. With --all or -l, continues after a failure, and exits with code 6 if any cluster's
+    /// Downloads the backup's encrypted data and checks its checksums and signatures. With a key, also
+    /// decrypts it. With --all or -l, continues after a failure, and exits with code 6 if any cluster's
     /// newest backup is damaged or could not be checked.
     Verify(verify::VerifyArgs),
     /// Save a backup as one encrypted file that you can restore without a coordinator

@@ -27,8 +27,8 @@ pub enum Verb {
     List(members::ListArgs),
     /// Register a coordinator that you configure manually (requires the admin role)
     ///
-    /// Prints the node ID for its config and certificate. If the fleet has its own CA, `strongroom
-    /// node token` is simpler.
+    /// Prints the node ID for its config and certificate. Only for fleets with an external CA;
+    /// otherwise use `strongroom node token`.
     #[command(after_help = "Examples:
   # Reserve a node ID
   strongroom node add coordinator-4 --address 10.0.0.4:7401")]

@@ -81,7 +81,8 @@ pub struct AddArgs {
     /// Lifetime of the token, such as 90s, 2h or 7d
     #[arg(long, value_name = "TIME", default_value = "2h", value_parser = when::length_ms)]
     pub expires: u64,
-    /// The fleet's recovery.pub, to pin in the token [default: the one in --operator-dir]
+    /// The fleet's recovery.pub. The token's holder accepts no other recovery key
+    /// [default: the one in --operator-dir]
     #[arg(long, value_name = "FILE")]
     pub recovery_key: Option<PathBuf>,
 }

@@ -35,7 +35,7 @@ pub enum Verb {
     Show(ShowArgs),
     /// Approve a change that another admin requested (requires the admin role)
     #[command(after_help = "Examples:
-  # Approve change 42, which starts its delay
+  # Approve change 42; it takes effect after the delay
   strongroom pending approve 42")]
     Approve(DecideArgs),
     /// Cancel a pending change (requires the admin role)

@@ -69,10 +69,10 @@ pub enum Verb {
   # Download the newest scheduled snapshot
   strongroom snapshot fetch prod.snapshot --config coordinator.toml")]
     Fetch(fetch::FetchArgs),
-    /// Restore a snapshot into an empty fleet (requires the admin role)
+    /// Restore the coordinators' state into an empty fleet (requires the admin role)
     ///
-    /// Create the empty fleet with `strongroom fleet init --from-snapshot`. The restored state
-    /// starts a new generation of the fleet.
+    /// Create the empty fleet with `strongroom fleet init --from-snapshot`, from a file that
+    /// `strongroom snapshot save` or the snapshot schedule wrote.
     #[command(after_help = "Examples:
   # Restore a snapshot, prompting for the shares
   strongroom snapshot restore prod.snapshot --shares

@@ -283,7 +283,7 @@ mod tests {
             ),
             ("s3://b", "AWS_ROLE_ARN", ": AWS_ROLE_ARN;"),
             ("s3://b", "AWS_PROXY_URL", ": AWS_PROXY_URL;"),
-            ("s3://b", "GOOGLE_SERVICE_ACCOUNT", "Write AWS_ACCESS_KEY_ID"),
+            ("s3://b", "GOOGLE_SERVICE_ACCOUNT", "Set AWS_ACCESS_KEY_ID"),
             ("s3://b", "AWS_REGION hunter2/Kx", ": a line without a name;"),
             ("gs://b", "GOOGLE_CREDENTIALS", ": GOOGLE_CREDENTIALS;"),
             ("az://b", "AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_KEY", ": AZURE_STORAGE_KEY;"),

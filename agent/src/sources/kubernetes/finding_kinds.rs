@@ -14,8 +14,8 @@ proto_types::finding_kinds! {
         "`kubectl get apiservices` shows which API is unavailable, and skipped.txt in the agent's state_dir names the group and \
          the cause. Repair its server or webhook, delete the APIService if it is obsolete, or add the group to `exclude` in \
          agent.toml";
-    /// A kind that the previous backup contains is no longer backed up. A lowercase word in `exclude`, such as `ingress`, is
-    /// a kubectl name of that kind, and no namespace has that name.
+    /// A kind that the previous backup contains is no longer backed up. An entry in `exclude`, such as `ingress`,
+    /// matches no namespace, so it was treated as a resource kind. All objects of that kind are now skipped.
     KIND_EXCLUDED = "source-kind-excluded", Warning, ByPerson,
         "the agent's log names the word and the kind. If you meant a namespace, write `*/*/NAME/**` instead. Then run \
          `strongroom finding clear`";

@@ -66,8 +66,8 @@ proto_types::finding_kinds! {
     LOST = "source-neuvector-lost", Warning, ByItself,
         "run another backup. If the problem persists, search the controller logs for `lock`. \
          The affected endpoints are listed in skipped.txt in the agent's state_dir";
-    /// Four NeuVector exports in a row took 20 seconds or more. A controller waits that long for a
-    /// lock, then omits the locked data from the export.
+    /// Four NeuVector exports in a row took 20 seconds or more. They may be incomplete: NeuVector
+    /// waits 20 seconds for locked data, then leaves it out.
     SLOW = "source-neuvector-slow", Warning, ByItself,
         "run another backup. If exports always take this long, set slow_seconds to the duration \
          of the fastest export plus 20";

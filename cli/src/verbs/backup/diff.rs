@@ -64,8 +64,10 @@ pub(super) async fn run(arguments: &DiffArgs, context: &Context) -> Result<()> {
         let opened = fleet.open(which, &keys, context).await;
         match arguments.old.cluster == arguments.new.cluster {
             true => opened,
-            false => opened
-                .map_err(|error| error.during(&format!("reading the backup of {}", name.cluster))),
+            false => opened.map_err(|error| {
+                let number = name.sequence.map(|number| format!("@{number}")).unwrap_or_default();
+                error.during(&format!("reading {}{number}", name.cluster))
+            }),
         }
     };
     let old = open(&arguments.old).await?;

@@ -49,7 +49,7 @@ pub struct JoinArgs {
     /// Data directory [default: `data` in --dir]
     #[arg(long, value_name = "DIR", env = "STRONGROOM_JOIN_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Run the coordinator afterwards, even if it has already joined. Intended for containers
+    /// Join the fleet if needed, then run the coordinator. Intended for containers
     #[arg(long, env = "STRONGROOM_JOIN_RUN")]
     pub run: bool,
     /// Also stop when standard input is closed

@@ -25,7 +25,8 @@ use crate::verbs::{policy, snapshot};
 #[derive(Debug, Args)]
 pub struct InitArgs {
     /// Public recovery key (recovery.pub) with which all cluster keys are encrypted. With
-    /// --from-snapshot, pass the private recovery key file instead, to decrypt the fleet's CA
+    /// --from-snapshot, the fleet's CA must be decrypted instead: use --share, or pass a private
+    /// recovery key file here
     #[arg(
         long,
         value_name = "FILE",
@@ -56,7 +57,7 @@ pub struct InitArgs {
     /// Accept a damaged snapshot if its fleet metadata is intact
     #[arg(long)]
     pub partial: bool,
-    /// Initialize a test fleet even though the snapshot's fleet is running. Use it to test a
+    /// With --from-snapshot, create a test copy while the original fleet is running. Use it to test a
     /// restore on a network that the agents cannot reach. The test fleet reads the original's
     /// bucket, deletes nothing from it and saves no snapshots
     #[arg(long)]
@@ -96,7 +97,7 @@ pub struct InitArgs {
     /// name that the lost fleet did not use, such as admin-2]
     #[arg(long, value_name = "NAME", env = "STRONGROOM_INIT_OPERATOR")]
     pub operator: Option<String>,
-    /// Run the coordinator afterwards, even if the fleet is already initialized. Intended for
+    /// Initialize the fleet if needed, then run the coordinator. Intended for
     /// containers
     #[arg(long, env = "STRONGROOM_INIT_RUN")]
     pub run: bool,

@@ -44,7 +44,7 @@ pub(crate) struct KubernetesArgs {
     /// Allow restoring into a different cluster, given by its name in the kubeconfig
     #[arg(long, value_name = "NAME")]
     pub(super) into_cluster: Option<String>,
-    /// Agent socket, to back up objects before overwriting them
+    /// Also ask the agent at this socket for a backup before overwriting objects
     #[arg(long, value_name = "PATH", env = "STRONGROOM_SOCKET")]
     pub(super) socket: Option<PathBuf>,
 }

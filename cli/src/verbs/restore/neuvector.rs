@@ -25,7 +25,7 @@ pub(super) struct NeuVectorArgs {
     /// Restore items through the REST API: users stay logged in, but some IDs change
     #[arg(long, requires = "to_neuvector")]
     keep_sessions: bool,
-    /// Do not restore lost custom resources from later backups
+    /// Do not re-create missing custom resources that are newer than this backup
     #[arg(long, requires = "to_neuvector")]
     without_newer_resources: bool,
     /// NeuVector's namespace [default: from the backup]

@@ -63,7 +63,7 @@ pub struct RestoreArgs {
     /// Restore even if the fleet's name differs from the name in the snapshot
     #[arg(long)]
     pub force: bool,
-    /// Do not read the bucket's catalog; backups made after the snapshot are lost
+    /// Do not search the bucket for backups made after the snapshot; they will not be restored
     #[arg(long)]
     pub skip_catalog: bool,
     /// Cancel the restore in progress and leave the fleet empty
@@ -218,7 +218,7 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
 /// a root whose key does not open any more is noticed before the fleet is asked for anything.
 fn check_key(found: &Usable, recovery: &Recovery) -> Result<()> {
     let fleet = found.state.fleet().ok_or_else(|| {
-        CliError::new(Code::Damaged, "the snapshot contains no fleet and therefore no recovery key")
+        CliError::new(Code::Damaged, "the snapshot contains no fleet; use another snapshot")
     })?;
     let known = KeyFingerprint::of_recovery_key(&fleet.recovery.hpke, &fleet.recovery.signing);
     recovery.check(known, "the snapshot's fleet")?;
