@@ -451,5 +451,5 @@ async fn a_copy_names_its_own_namespace(server: &KubeServer, agent: &Agent) {
     // A slip would restore over the first one.
     let slip = ["-n", "first", "--map-namespace", "frist=second", "--on-conflict", "overwrite"];
     let refused = restore(agent, server, &slip).await;
-    refused.assert_refused("a slip", Code::InvalidArgument, &["in the namespace frist"]);
+    refused.assert_refused("a slip", Code::InvalidArgument, &["the namespace frist"]);
 }

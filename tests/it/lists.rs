@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tests::sealed::Content;
 use tests::wait::until_so;
-use tests::{Cli, Fleet, RawCluster};
+use tests::{Agent, Cli, Fleet, RawCluster};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::vault::text;
@@ -110,9 +110,12 @@ async fn lists_verify_all_continues_after_failures() {
     let mut fleet = Fleet::start().await;
     let cli = fleet.admin_cli();
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    let mut quay = RawCluster::register(&fleet, "quay").await;
+    let source = fleet.scratch("source");
+    std::fs::write(source.join("a"), "2").expect("the file is written");
+    let mut quay = Agent::enrol(&fleet, "quay", &source, &[]).await;
     let point = harbour.backup(&fleet.address(1), &[Content::file("a", b"1")]).await;
-    quay.backup(&fleet.address(1), &[Content::file("a", b"2")]).await;
+    quay.backup().await;
+    quay.kill();
     let results =
         |summary: Value| ["intact", "damaged", "unchecked"].map(|key| summary[key].clone());
 
@@ -120,7 +123,7 @@ async fn lists_verify_all_continues_after_failures() {
     assert_eq!(keyless["decrypted"], false);
     assert_eq!(results(keyless), [2, 0, 0]);
     assert!(table(&cli, &["backup", "verify", "--all"]).await.contains("not decrypted"));
-    let kek = quay.kek_file(&fleet.scratch("keys"));
+    let kek = quay.kek();
     let one = cli.json(&["backup", "verify", "quay", "--kek", text(&kek)]).await;
     assert_eq!((&one["point"], &one["decrypted"]), (&json!("quay@1"), &json!(true)));
     let one_key = cli.run(&["backup", "verify", "--all", "--kek", text(&kek)]).await;

@@ -340,7 +340,7 @@ async fn operations_an_export_and_the_shares_are_enough_to_begin_again() {
         ("SHARE_2", text(&two)),
         ("SHARE_3", text(&three)),
     ];
-    assert!(page.run_in(&host, &variables).await.contains("unproven"));
+    assert!(page.run_in(&host, &variables).await.contains("unverified"));
     page.run_in(&host, &variables).await;
     assert_same(&expected, &Tree::read(&target));
     page.run_in(&host, &variables).await;
