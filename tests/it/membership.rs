@@ -257,7 +257,7 @@ async fn membership_bad_input_is_refused_with_what_to_do() {
         (&["node", "add", "Four!", "--address", "a:1"], Code::InvalidArgument, &["lower-case"]),
         (&["node", "add", "coordinator-1", "--address", "a:1"], Code::AlreadyExists, &["node 1"]),
         (&["node", "abandon-change"], Code::Conflict, &["start one first"]),
-        (&["node", "transfer-leader", "9"], Code::InvalidArgument, &["no coordinator"]),
+        (&["node", "transfer-leader", "9"], Code::InvalidArgument, &["not found"]),
     ] {
         let done = cli.run(arguments).await;
         done.assert_refused(&arguments.join(" "), code, parts);

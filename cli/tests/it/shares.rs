@@ -343,7 +343,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
         "share-1",
     ]);
     assert_eq!(ran.code, 7, "{}", ran.stderr);
-    assert!(ran.stderr.contains("a share of a recovery key"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("is a recovery key share"), "{}", ran.stderr);
 }
 
 #[test]
