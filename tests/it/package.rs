@@ -28,7 +28,7 @@ fn assert_holds(root: &Path, program: &str, files: &[&str]) {
 fn assert_pages_are_read(directory: &Path) {
     for (page, words) in [
         ("strongroom", ["strongroom-restore(1)", "  7  wrong or missing key"]),
-        ("strongroom-backup-hold", ["--until <TIME|MOMENT> <CLUSTER@NUMBER>", "COMMON OPTIONS"]),
+        ("strongroom-backup-hold", ["--until <DURATION|TIME> <CLUSTER@NUMBER>", "COMMON OPTIONS"]),
     ] {
         let read = format!("zcat {page}.1.gz | groff -man -ww -Tascii -P-cbou -rLL=200n");
         let (text, warnings) = run(Command::new("sh").args(["-c", &read]).current_dir(directory));
