@@ -170,6 +170,10 @@ fn tidy_a_kind_of_source_is_known_to_its_folder_and_to_the_lists() {
         // Options and verbs that are for Kubernetes alone.
         "cli/src/verbs/restore/kubernetes.rs",
         "cli/src/verbs/agent/rbac.rs",
+        "cli/src/verbs/restore/operands.rs",
+        "agent/src/history/labels.rs",
+        // Groups the commands by name.
+        "cli/src/help.rs",
         // Verbs on snapshot files of Consul.
         "cli/src/verbs/consul.rs",
         // What is printed of an item, and the config of the example.
