@@ -103,7 +103,7 @@ fn an_option_that_needs_another_is_refused_without_it_whatever_else_is_there() {
                 // Alone with what the verb always asks for, and beside each of the others.
                 // A required group is written as `<--flag|POSITIONAL>`.
                 let is_in_group = |other: &str| {
-                    needed.contains('|') && needed.contains(other.trim_matches(['[', ']']))
+                    needed.contains('|') && needed.contains(other.trim_matches(['<', '>']))
                 };
                 let beside = options
                     .iter()
