@@ -74,7 +74,8 @@ fn goes_without(verb: &Verb, all: &[(&Arg, &str)], given: &[(&Arg, &str)], neede
         let asked = missing(Some(&refusal));
         let more = all.iter().find(|(option, _)| {
             let option = name(option);
-            option != needed && asked.iter().any(|asked| asked.contains(&option))
+            let is_needed = option == needed || needed.contains('|') && needed.contains(&option);
+            !is_needed && asked.iter().any(|asked| asked.contains(&option))
         });
         match more.filter(|more| given.iter().all(|given| given.0 != more.0)) {
             Some(more) => given.push(*more),

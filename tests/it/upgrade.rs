@@ -174,7 +174,7 @@ async fn rise_from_the_first_level(old: &Path) {
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
     let version = format!("version {newest}");
-    let parts = [version.as_str(), "supports up to", "the newer strongroom"];
+    let parts = [version.as_str(), " up to ", "the newer strongroom"];
     done.assert_refused("an older program", Code::UnsupportedVersion, &parts);
     fleet.node(2).edit_config(HELD_BACK, "");
     fleet.node_mut(2).run_by(&strongroom());

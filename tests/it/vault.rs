@@ -246,7 +246,10 @@ async fn vault_troubles_are_findings_that_end_with_their_cause() {
         Cli::finish(agent.cli.command_for_people(&["backup", "now", "--config", text(&config)]))
             .await
             .stderr;
-    assert!(told.contains("(timeout 1 s)") && told.matches("is sealed").count() == 2, "{told}");
+    assert!(
+        told.contains("the agent is waiting") && told.matches("is sealed").count() == 2,
+        "{told}"
+    );
     assert_findings(&agent, &["not-ready", "out-of-reach"]).await;
     assert!(agent.log().text().contains("source is not ready"));
     vault.unseal(0).await;
