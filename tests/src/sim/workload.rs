@@ -78,14 +78,18 @@ impl Site {
             if entry.file_type().is_dir() {
                 std::fs::create_dir_all(to).expect("a directory can be made");
             } else if entry.file_type().is_file() {
-                std::fs::copy(entry.path(), to).expect("a file can be copied");
+                std::fs::copy(entry.path(), &to).expect("a file can be copied");
+                let modified = std::fs::metadata(entry.path()).and_then(|file| file.modified());
+                let copy = std::fs::File::open(to).expect("the copy exists");
+                copy.set_modified(modified.expect("a modification time")).expect("a writable file");
             }
         }
         Self { cluster: self.cluster.clone(), directory }
     }
 
-    /// Creates, overwrites or deletes a few files.
-    fn change(&self, files: &mut Files, random: &mut fastrand::Rng) {
+    /// Creates, overwrites or deletes a few files. Returns the names of the written files that remain.
+    fn change(&self, files: &mut Files, random: &mut fastrand::Rng) -> Vec<String> {
+        let mut written = Vec::new();
         for _ in 0..random.u64(0..4) {
             let name = match random.u8(0..8) {
                 0 => "store.key".to_owned(),
@@ -99,8 +103,11 @@ impl Site {
                 continue;
             }
             let length = if name == "large" { 20_000 } else { random.usize(0..300) };
-            self.write(files, name, length, random);
+            self.write(files, name.clone(), length, random);
+            written.push(name);
         }
+        written.retain(|name| files.contains_key(name));
+        written
     }
 
     fn write(&self, files: &mut Files, name: String, length: usize, random: &mut fastrand::Rng) {
@@ -152,15 +159,15 @@ pub async fn back_up(
         tokio::time::sleep(Duration::from_millis(random.u64(200..3000))).await;
         let now = Duration::from_millis(env.clock.now().as_millis());
         let is_append_only = oracle.are_sources_append_only();
-        if is_append_only {
+        let written = if is_append_only {
             let name = format!("added-{}", files.len());
             site.write(&mut files, name.clone(), 20_000, &mut random);
-            // A new modification time would make the agent upload the other files again.
-            site.set_times([&name], SystemTime::UNIX_EPOCH + now);
+            vec![name]
         } else {
-            site.change(&mut files, &mut random);
-            site.set_times(files.keys(), SystemTime::UNIX_EPOCH + now);
-        }
+            site.change(&mut files, &mut random)
+        };
+        // The other files keep their modification times, so that the backup is incremental.
+        site.set_times(&written, SystemTime::UNIX_EPOCH + now);
         let content = Arc::new(files.clone());
         let full = !is_append_only && random.u8(0..20) == 0;
         let request = BackupRequest { full, ..BackupRequest::default() };
