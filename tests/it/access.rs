@@ -67,7 +67,7 @@ async fn strangers(fleet: &Fleet) {
         "names another fleet",
         refused,
         Code::WrongFleet,
-        &[&strange.short(), &fleet.id.short(), "use a certificate issued for this fleet"],
+        &[&strange.short(), &fleet.id.short()],
     );
     // The same through the command line.
     let cli = Cli::for_fleet(&fleet.scratch("strange-operator"), &fleet.addresses(), &files);

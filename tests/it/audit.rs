@@ -226,7 +226,7 @@ async fn filters(fleet: &Fleet, all: &[Value]) {
     assert!(!since.is_empty() && since.iter().all(|e| e["time"].as_str() >= Some(cut)));
     let slips = ["audit", "list", "--act", "commit-piont", "--actor", "agent"];
     let told = Cli::finish(cli.command_for_people(&slips)).await.success().stderr;
-    assert!(told.contains("--act \"commit-piont\" matches no event"), "{told}");
+    assert!(told.contains("--act \"commit-piont\""), "{told}");
     assert!(!told.contains("--actor"), "{told}");
     let refused = cli.run(&["audit", "list", "--cluster", "nowhere"]).await;
     refused.assert_refused("no such cluster", Code::ClusterNotFound, &["nowhere"]);
@@ -340,7 +340,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     let seen = alone.json(&["audit", "verify", &export]).await;
     assert_eq!(seen["head"], exported["head"], "{seen}");
     let refused = viewer.run(&["audit", "export", &export]).await;
-    refused.assert_refused("an existing file", Code::AlreadyExists, &["already exists"]);
+    refused.assert_refused("an existing file", Code::AlreadyExists, &["audit.jsonl"]);
     // That it was exported is in the next one, which goes on from this one.
     viewer.json(&["audit", "export", "--out", &later]).await;
     let seen = alone.json(&["audit", "verify", &later, "--continues", &export]).await;
@@ -349,7 +349,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     assert_eq!(acts.as_array().map(Vec::len), Some(2), "{acts}");
     viewer.json(&["audit", "verify", "--continues", &later]).await;
     let refused = alone.run(&["audit", "verify", &export, "--continues", &later]).await;
-    refused.assert_refused("of before", Code::Rollback, &["does not continue"]);
+    refused.assert_refused("of before", Code::Rollback, &["--continues"]);
     // Whatever is changed in it is found.
     let text = std::fs::read_to_string(&export).expect("read");
     let lines: Vec<&str> = text.lines().collect();

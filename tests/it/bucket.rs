@@ -341,7 +341,7 @@ async fn bucket_fleet_knows_a_voter_that_lost_its_disk_though_it_held_no_bundle(
     until("it ends", async || fleet.node_mut(lost).ended()).await;
     let last = fleet.node(lost).log().tail();
     fleet.node_mut(lost).forget();
-    assert!(last.contains("rejoin as a new node"), "{last}");
+    assert!(last.contains("error[DAMAGED]") && last.contains("rejoin"), "{last}");
 }
 
 /// Keys are rotated and tokens end while a coordinator runs for months.

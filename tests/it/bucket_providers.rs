@@ -345,7 +345,7 @@ async fn bucket_on_a_system_without_root_certificates_names_the_package_that_the
     command.env("SSL_CERT_DIR", none).env("SSL_CERT_FILE", empty);
     let ended = Cli::finish(command).await;
     let said = format!("{}{}", ended.stdout, ended.stderr);
-    assert!(ended.exit == 2 && said.contains("install the ca-certificates package"), "{ended:?}");
+    assert!(ended.exit == 2 && said.contains("ca-certificates"), "{ended:?}");
     let image = std::fs::read_to_string(workspace().join("deploy/Containerfile")).expect("there");
     assert!(
         image.lines().any(|line| line.contains(" install ") && line.contains("ca-certificates"))
@@ -388,7 +388,11 @@ async fn bucket_that_refuses_is_waited_for_with_pauses_and_few_lines() {
     let now = Cli::finish(agent.cli.command_for_people(&["backup", "now", "--config", &config]));
     let outage = async {
         let lines = || agent.log().text().lines().count();
-        let is_logged = || agent.log().text().contains("operation failed; retrying automatically");
+        let is_logged = || {
+            agent.log().events().iter().any(|event| {
+                ["what", "code", "seconds"].iter().all(|name| !event.field(name).is_empty())
+            })
+        };
         until("the agent logs the retry", async || is_logged().then_some(())).await;
         let (told, asked) = (lines(), s3.rules().asked.len());
         // Time itself is what is measured: without pauses there were some hundred tries in it.

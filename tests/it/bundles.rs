@@ -133,7 +133,7 @@ async fn invariant_b2_files_of_an_ended_upload_go_everywhere_and_of_a_live_one_n
         }
     }
     let late = ended.upload(&address, &ended_lease, &ended_files.wraps).await;
-    assert_refused("an ended lease", late, Code::LeaseGone, &["start a new upload"]);
+    assert_refused("an ended lease", late, Code::LeaseGone, &[]);
     // The live one still ends in a point.
     let mut live = live;
     for sealed in live_files.all() {

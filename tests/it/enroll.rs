@@ -162,7 +162,7 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
     let cut = agent.enroll(&token[..token.len() - 1], &[]).await;
     cut.assert_refused("a cut token", Code::InvalidArgument, &["truncated or mistyped"]);
     let named = agent.enroll(&token, &["--name", "quay"]).await;
-    named.assert_refused("another name", Code::WrongCluster, &["for cluster harbour", "quay"]);
+    named.assert_refused("another name", Code::WrongCluster, &["harbour", "quay"]);
     let enrolled = agent.enroll(&token, &[]).await.success().json();
     assert_eq!((&enrolled["cluster"], &enrolled["again"]), (&"harbour".into(), &false.into()));
     for entry in walkdir::WalkDir::new(&agent.directory) {
@@ -333,7 +333,7 @@ async fn agent_of_an_unknown_cluster(fleet: &Founded, address: &str) {
     let request = v1::AttendRequest { process: Some(process), ..Default::default() };
     let agent = Party::with(&fleet.certify("late", late));
     let refused = agent.backup(address).attend(request).await.answer();
-    assert_refused("an unknown cluster", refused, Code::ClusterNotFound, &["is not registered"]);
+    assert_refused("an unknown cluster", refused, Code::ClusterNotFound, &[]);
     let found = fleet.json(0, &["finding", "list"]).await;
     let found = found.as_array().expect("a list").iter();
     let mut found = found.filter(|finding| finding["kind"] == "cluster-unknown");

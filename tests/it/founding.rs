@@ -336,7 +336,7 @@ async fn join_refuses_a_coordinator_that_is_not_of_the_tokens_fleet() {
     let mine = fleet.token(1, &[]).await;
     let _ = fleet.join(1, &mine).await.success();
     let done = fleet.join(1, &token).await;
-    done.assert_refused("another fleet's home", Code::WrongFleet, &["different --dir"]);
+    done.assert_refused("another fleet's home", Code::WrongFleet, &["--dir"]);
     let again = fleet.join(1, &mine).await.success().json();
     assert_eq!((&again["already"], &again["node_id"]), (&true.into(), &2.into()));
 }

@@ -230,7 +230,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
         // It may end over it, or ask again: what counts is that it says so, and adds nothing.
         until_so(&format!("the agent notices {what}"), async || {
             let said = std::fs::read_to_string(&file).unwrap_or_default();
-            said.contains("\"code\":\"") || said.contains("is not the one they acknowledged")
+            said.contains("\"code\":\"")
         })
         .await;
         process.kill();
@@ -245,10 +245,11 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
         (path == OPEN_SESSION).then(|| answer.encode_to_vec())
     });
     agent.start().await;
-    let log = agent.directory().join("log.json");
     until_so("the agent noticed that its newest point is gone", async || {
-        let said = std::fs::read_to_string(&log);
-        said.is_ok_and(|said| said.contains("is not the one they acknowledged"))
+        agent.log().events().iter().any(|event| {
+            event.field("code") == Code::Rollback.as_str()
+                && !event.field("acknowledged").is_empty()
+        })
     })
     .await;
     // With an honest one it goes on, and what it noticed is for people to read.

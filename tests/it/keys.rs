@@ -95,7 +95,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
         "a key bundle without the key",
         refused,
         Code::KeyBundleIncomplete,
-        &["lacks 1 key", "a key bundle that contains all keys"],
+        &["lacks 1 key"],
     );
 
     // K3: everything is in order, but a stranger signed.
@@ -127,12 +127,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
         cluster.upload(&address, &lease, sealed).await.expect("sealed bytes like any other");
     }
     let refused = commit(&cluster, &address, &lease, cluster.changed(&moved)).await;
-    assert_refused(
-        "of another cluster",
-        refused,
-        Code::WrongCluster,
-        &["the cluster in the header"],
-    );
+    assert_refused("of another cluster", refused, Code::WrongCluster, &[]);
 
     // K3: sealed to another recovery key than the fleet's.
     let recovery = bundle::RecoverySecret::generate(random).public();
@@ -152,7 +147,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     assert!(cluster.epoch > old_epoch);
     let new_epoch = std::mem::replace(&mut cluster.epoch, old_epoch);
     let refused = commit(&cluster, &address, &lease, whole).await;
-    assert_refused("an older epoch's commit", refused, Code::StaleEpoch, &["another agent"]);
+    assert_refused("an older epoch's commit", refused, Code::StaleEpoch, &[]);
     let refused = cluster.open_upload(&address).await;
     assert_refused("an older epoch's upload", refused, Code::StaleEpoch, &["epoch", "stop one"]);
     assert_eq!(points(&fleet).await, 0);
@@ -199,7 +194,7 @@ async fn invariant_e1_a_commit_that_is_overtaken_while_it_runs_hears_of_the_newe
         newer.answer().expect("a newer agent");
         // Either was first; nothing else is wrong.
         if late.is_err() {
-            assert_refused("overtaken", late, Code::StaleEpoch, &["another agent"]);
+            assert_refused("overtaken", late, Code::StaleEpoch, &[]);
             overtaken += 1;
         }
         cluster.become_another();

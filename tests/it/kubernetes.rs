@@ -303,7 +303,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     })
     .await;
     assert_eq!(refused.error().0, "PERMISSION_DENIED", "{}", refused.stderr);
-    assert!(refused.error().1.contains("no permission to get namespaces"), "{}", refused.stderr);
+    assert!(refused.error().1.contains("get namespaces"), "{}", refused.stderr);
 
     let rights = async |agent: &Agent| {
         let arguments = ["agent", "rbac", "--config", &config, "--kubeconfig", &admin];

@@ -75,7 +75,11 @@ async fn kubernetes_named_objects_restore_into_the_current_context() {
     // Without a target or an object, or with one missing object, nothing is written.
     for flags in [&[][..], &["-n", "shop"], &["--kind", "secret/db"], &["-l", "!tier"]] {
         let done = restore(&agent, &config, &[&[cluster], flags].concat()).await;
-        done.assert_refused("no target", Code::InvalidArgument, &["no restore target"]);
+        done.assert_refused(
+            "no target",
+            Code::InvalidArgument,
+            &["--to DIR", "--to-kubernetes", "--to-neuvector"],
+        );
     }
     let done = restore(&agent, &config, &[cluster, "secret/db", "secret/d*"]).await;
     done.assert_refused("a missing object", Code::NothingMatches, &["secret/d*"]);

@@ -74,7 +74,7 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
         let done = fleet.admin_cli().json(&["node", "remove", &node.to_string()]).await;
         assert_eq!(done["done"], true, "{done}");
         let last = ended(&mut fleet, node).await;
-        assert!(last.contains("was removed from the fleet"), "{last}");
+        assert!(last.contains("error[PERMISSION_DENIED]"), "{last}");
     }
     enough.store(true, Ordering::Relaxed);
     let mut points = writer.await.expect("no backup failed");
@@ -99,7 +99,7 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     // Removed nodes do not come back.
     fleet.node_mut(1).start();
     let last = ended(&mut fleet, 1).await;
-    assert!(last.contains("add it with `strongroom node add`"), "{last}");
+    assert!(last.contains("`strongroom node add`"), "{last}");
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn membership_a_wiped_node_comes_back_as_a_new_one() {
     // Under its old id it may not vote again.
     fleet.node_mut(3).start();
     let last = ended(&mut fleet, 3).await;
-    assert!(last.contains("rejoin as a new node"), "{last}");
+    assert!(last.contains("error[DAMAGED]") && last.contains("rejoin"), "{last}");
 
     let cli = fleet.admin_cli();
     // Two voters of which both must have every bundle, until the new one is there.
@@ -243,7 +243,7 @@ async fn membership_a_change_that_no_majority_could_carry_waits_and_can_be_given
     // And finds out when it comes back, although nobody told it.
     fleet.node_mut(lost).start();
     let last = ended(&mut fleet, lost).await;
-    assert!(last.contains("was removed from the fleet"), "{last}");
+    assert!(last.contains("error[PERMISSION_DENIED]"), "{last}");
     harbour.backup(&fleet.address(mistaken), &[Content::file("a", b"and on still")]).await;
 }
 

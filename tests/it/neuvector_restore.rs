@@ -210,11 +210,7 @@ async fn neuvector_parts_by_rest_keep_sessions_and_say_what_will_differ() {
         "{}",
         system.stderr
     );
-    part(&[]).await.assert_refused(
-        "whole",
-        Code::InvalidArgument,
-        &["applies only to a partial restore"],
-    );
+    part(&[]).await.assert_refused("whole", Code::InvalidArgument, &["--keep-sessions"]);
 }
 
 #[tokio::test]

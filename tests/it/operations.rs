@@ -68,7 +68,7 @@ async fn invariant_a1_one_directory_of_three_brings_back_what_it_holds() {
     // While it runs, its directory is its own.
     let out = fleet.scratch("busy").join("out");
     let busy = export(fleet.node(2).data(), &["--out", text(&out)]).await;
-    busy.assert_refused("a running coordinator's directory", Code::Busy, &["in use"]);
+    busy.assert_refused("a running coordinator's directory", Code::Busy, &[]);
 
     for id in tests::fleet::NODES {
         fleet.node_mut(id).kill();
@@ -269,7 +269,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
     let force = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&force[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
     let refused = Cli::alone().run(&sure).await;
-    refused.assert_refused("a running node", Code::Busy, &["in use"]);
+    refused.assert_refused("a running node", Code::Busy, &[]);
     fleet.node_mut(1).stop().await;
     let refused = Cli::alone().run(&sure).await;
     refused.assert_refused("an unneeded recovery", Code::Conflict, &["a quorum is available"]);
@@ -306,7 +306,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
     }
     for (id, before) in [2, 3].into_iter().zip(before) {
         let last = ended(&mut fleet, id).await;
-        assert!(last.contains("was removed from the fleet"), "node {id}: {last}");
+        assert!(last.contains("error[PERMISSION_DENIED]"), "node {id}: {last}");
         assert_eq!(elections(&fleet, id), before, "node {id} led: {last}");
     }
 
@@ -360,7 +360,7 @@ async fn recover_those_who_were_only_silent_find_out_within_seconds() {
         let ended = async || fleet.node_mut(id).ended();
         tests::wait::until_in(soon, &format!("node {id} ends"), ended).await;
         let last = fleet.node(id).log().tail();
-        assert!(last.contains("was removed from the fleet"), "node {id}: {last}");
+        assert!(last.contains("error[PERMISSION_DENIED]"), "node {id}: {last}");
         fleet.node_mut(id).forget();
     }
     let mut harbour = RawCluster::register_at(&fleet, "harbour", 1).await;

@@ -27,11 +27,7 @@ async fn bad_input_beyond_the_bytes_of_a_cluster_is_refused_before_it_is_taken()
         "an upload beyond the limit",
         refused,
         Code::LimitReached,
-        &[
-            "cluster harbour would exceed its quota of 195.3 KiB",
-            "limits.cluster_bytes_max",
-            "this upload adds",
-        ],
+        &["harbour", "195.3 KiB", "limits.cluster_bytes_max"],
     );
     assert_eq!(harbour.offset(&fleet.address(2), &lease, files.config.id()).await.unwrap().0, 0);
 

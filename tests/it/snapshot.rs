@@ -74,7 +74,7 @@ async fn snapshot_is_saved_through_any_node_and_inspected_without_one() {
     assert!(small["bytes"].as_u64() < Some(100_000), "{small}");
     // Never over a file.
     let refused = cli.run(&["snapshot", "save", &out("b.snapshot")]).await;
-    refused.assert_refused("an existing file", Code::AlreadyExists, &["already exists"]);
+    refused.assert_refused("an existing file", Code::AlreadyExists, &["b.snapshot"]);
     // Not for viewers: it is the whole state.
     let viewer = fleet.operator(Role::Viewer);
     let viewer = Cli::for_fleet(&fleet.scratch("viewer"), &fleet.addresses(), viewer.files());
@@ -137,7 +137,7 @@ async fn save_while(
     let seen = Cli::alone().json(&["snapshot", "inspect", &shown]).await;
     assert_eq!(seen["verdict"], "good");
     let digest = seen["state_sha256"].as_str().expect("a digest");
-    assert!(done.stdout.contains("Saved and verified") && done.stdout.contains(digest), "{done:?}");
+    assert!(done.stdout.contains(digest), "{done:?}");
     (seen, leader)
 }
 

@@ -49,7 +49,7 @@ async fn bad_input_no_space_under_the_bundles_is_refused_and_over_by_itself() {
         "an upload to a full disk",
         refused,
         Code::NoSpace,
-        &["not enough disk space", "8.0 MiB", "automatically"],
+        &["8.0 MiB", "automatically"],
     );
     assert!(!fleet.node(3).bundle_path(files.config.id()).exists());
 

@@ -186,8 +186,11 @@ async fn rise_from_the_first_level(old: &Path) {
     let status = fleet.node_mut(joining).wait_end().await;
     assert_eq!(status.code(), Some(i32::from(Code::UnsupportedVersion.exit_code())));
     let log = fleet.node(joining).log().tail();
-    assert!(log.contains("the fleet is at") && log.contains(&format!("level {newest},")), "{log}");
-    assert!(log.contains("remove upgrade.level_max"), "{log}");
+    assert!(
+        log.contains("error[UNSUPPORTED_VERSION]") && log.contains(&format!("level {newest},")),
+        "{log}"
+    );
+    assert!(log.contains("upgrade.level_max"), "{log}");
 }
 
 /// What the leader answers to a command above the level: an old one does not even know it.

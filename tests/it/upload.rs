@@ -169,7 +169,7 @@ async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
     end(fleet, cluster, &lease).await;
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let refused = cluster.party.backup(&address).commit_point(request).await.answer();
-    assert_refused("after its lease", refused, Code::LeaseGone, &["open a new lease"]);
+    assert_refused("after its lease", refused, Code::LeaseGone, &[]);
 }
 
 /// Over the limits of a bundle and of a message.

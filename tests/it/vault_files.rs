@@ -309,6 +309,6 @@ async fn consul_snapshot_files_give_every_key_that_the_api_gave() {
             );
         }
         let other = run(&set, &["consul", "verify", "../vault/one-term.snap"]).await;
-        other.assert_refused("Vault's", Code::InvalidArgument, &["use `strongroom vault`"]);
+        other.assert_refused("Vault's", Code::InvalidArgument, &["`strongroom vault`"]);
     }
 }

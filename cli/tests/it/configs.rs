@@ -63,7 +63,8 @@ fn missing_files_are_named_with_what_to_do() {
     let directory = tempfile::tempdir().unwrap();
     let ran = run_in(directory.path(), ["--operator-dir", "nowhere", "status"]);
     assert_eq!(ran.code, 2);
-    assert!(ran.stderr.contains("nowhere/operator.toml not found"), "{}", ran.stderr);
+    assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
+    assert!(ran.stderr.contains("nowhere/operator.toml"), "{}", ran.stderr);
     assert!(ran.stderr.contains("--operator-dir"), "{}", ran.stderr);
     for words in
         [["agent", "run", "--config", "absent"], ["coordinator", "run", "--config", "absent"]]

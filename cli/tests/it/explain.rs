@@ -46,7 +46,7 @@ fn explain_needs_no_fleet_and_says_what_helps() {
 
     let ran = run(["explain", "NOT_EQUL"]);
     assert_eq!(ran.code, 5);
-    assert!(ran.stderr.contains("did you mean `strongroom explain not-equal`?"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("`strongroom explain not-equal`"), "{}", ran.stderr);
 }
 
 #[test]

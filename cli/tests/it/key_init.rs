@@ -75,7 +75,7 @@ fn key_init_without_a_directory_shows_the_shares_once() {
     let again = run_in(directory.path(), arguments);
     assert_eq!(again.code, 4, "{}", again.stderr);
     assert!(
-        again.stderr.contains("recovery.pub already exists and was not overwritten"),
+        again.stderr.contains("error[ALREADY_EXISTS]") && again.stderr.contains("recovery.pub"),
         "{}",
         again.stderr
     );

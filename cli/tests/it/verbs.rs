@@ -132,7 +132,8 @@ fn findings_are_the_fleets_and_need_an_operator() {
     for words in [&["finding", "list"][..], &["finding", "clear", "--kind", "disk-full"]] {
         let ran = run_in(directory.path(), ["--operator-dir", "nowhere"].iter().chain(words));
         assert_eq!(ran.code, 2, "{words:?}: {}", ran.stderr);
-        assert!(ran.stderr.contains("nowhere/operator.toml not found"), "{}", ran.stderr);
+        assert!(ran.stderr.starts_with("error[INVALID_CONFIG]: "), "{}", ran.stderr);
+        assert!(ran.stderr.contains("nowhere/operator.toml"), "{}", ran.stderr);
     }
 }
 
@@ -141,7 +142,8 @@ fn settings_come_from_the_environment_too() {
     let ran =
         strongroom().env("STRONGROOM_OPERATOR_DIR", "/nowhere").arg("status").output().unwrap();
     let text = String::from_utf8(ran.stderr).unwrap();
-    assert!(text.contains("/nowhere/operator.toml not found"), "{text}");
+    assert!(text.starts_with("error[INVALID_CONFIG]: "), "{text}");
+    assert!(text.contains("/nowhere/operator.toml"), "{text}");
 }
 
 #[test]
