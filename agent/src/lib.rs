@@ -35,6 +35,7 @@ mod scheduled;
 pub mod shown;
 pub mod sources;
 mod store_secret;
+pub mod stored_text;
 mod telemetry;
 mod upload;
 mod waits;

@@ -116,7 +116,7 @@ async fn vault_changes_name_fields_and_a_deleted_secret_comes_back_by_its_comman
     let last = proved(&agent).await;
 
     let states = states(&agent, "secret/shop/db").await;
-    let versions = "~ is: secret, versions 1 -> secret, versions 1-2";
+    let versions = "~ description: secret, versions 1 -> secret, versions 1-2";
     let fields = [
         versions,
         "+ data.host: (hidden)",

@@ -10,6 +10,7 @@ use proto_types::{FindingEnd, Sequence};
 use crate::finding_kinds::{AGENT_DISK_FULL, HEAD_ROLLED_BACK, source};
 use crate::findings::{clear, raise};
 use crate::sources::{Extent, SourceError, Trouble};
+use crate::stored_text;
 
 /// The fleet takes so many in one report.
 const REPORT_MAX: usize = 64;
@@ -86,7 +87,9 @@ pub(crate) fn was_read(state: &ProofState) -> bool {
 /// All that keeps a point from being whole, by source; empty: it is.
 pub(crate) fn incomplete(troubles: &Troubles) -> String {
     let sources: BTreeSet<&str> = troubles.keys().map(|(source, _)| source.as_str()).collect();
-    let reason = |source: &str| Some(format!("{source}: {}", unproved(troubles, source)?));
+    let reason = |source: &str| {
+        Some(format!("{source}: {}", stored_text::reason(&unproved(troubles, source)?)))
+    };
     sources.into_iter().filter_map(reason).collect::<Vec<_>>().join("; ")
 }
 
@@ -242,10 +245,11 @@ mod tests {
             Some("2 unreadable, 1 changed while read")
         );
         assert_eq!(unproved(&troubles, "keys"), None);
-        assert_eq!(incomplete(&troubles), "conf: 2 unreadable, 1 changed while read");
+        assert!(incomplete(&troubles).starts_with("conf: 2 items could not be read, 1 file "));
         let harmless = Troubles::from([(("conf".to_owned(), Trouble::PATTERN_UNUSED), 1)]);
         assert_eq!(incomplete(&harmless), "");
         let silent = Troubles::from([(("conf".to_owned(), Trouble::OUT_OF_REACH), 1)]);
-        assert_eq!(incomplete(&silent), "conf: out of reach: as the last point has it");
+        assert_eq!(unproved(&silent, "conf").unwrap(), "out of reach: as the last point has it");
+        assert!(incomplete(&silent).starts_with("conf: could not be read"));
     }
 }

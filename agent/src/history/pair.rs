@@ -4,6 +4,7 @@ use bundle::{Item, ItemKind, Location, Piece};
 
 use crate::archives::about;
 use crate::point_store::PointInfo;
+use crate::stored_text;
 
 /// How an item differs from what the points before had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
@@ -82,7 +83,7 @@ impl Pair {
                 ("owner", format!("{}:{}", item.uid, item.gid)),
                 ("link", String::from_utf8_lossy(&item.link_target).into_owned()),
                 ("hard link", if item.hard_link.is_some() { "yes" } else { "no" }.to_owned()),
-                ("is", about(item).unwrap_or_default()),
+                ("description", stored_text::description(&about(item).unwrap_or_default())),
             ]
         };
         let differing = said(old).into_iter().zip(said(new)).filter(|(old, new)| old != new);

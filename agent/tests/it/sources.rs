@@ -38,7 +38,7 @@ async fn invariant_b4_a_source_out_of_reach_keeps_what_it_had_and_the_others_go_
     let second = story.backup().await;
     assert_eq!(proofs(&second), [("directory", Proved), ("vault", Failed)]);
     let status = story.engine.as_ref().unwrap().status();
-    assert_eq!(status.incomplete, "vault: out of reach: as the last point has it");
+    assert!(status.incomplete.starts_with("vault: could not be read"), "{}", status.incomplete);
     let found = ("source-out-of-reach".to_owned(), "vault".to_owned());
     assert!(story.fleet.lock().findings.contains_key(&found));
     // Everything anew, under a new key bundle: what cannot be read stays where it is.

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 
 use agent::export::write_export;
 use agent::point_store::{PointSelector, ProofInfo};
-use agent::shown;
+use agent::{shown, stored_text};
 use clap::{Args, Subcommand};
 use proto::fleet_client::FleetClient;
 use proto::v1;
@@ -252,7 +252,7 @@ async fn export(mut arguments: ExportArgs, context: &Context) -> Result<()> {
     let point = format!("{cluster}@{}", info.sequence);
     for proof in info.proofs.iter().filter(|proof| proof.state != "proved") {
         let ProofInfo { source, state, reason } = proof;
-        let status = status_word(state);
+        let (status, reason) = (status_word(state), stored_text::reason(reason));
         context
             .screen
             .warn(&format!("source {source} has the status {status} in {point}: {reason}"));

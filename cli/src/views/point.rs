@@ -2,6 +2,7 @@
 
 use agent::point_store::{PointInfo, ProofInfo};
 use agent::shown::plain;
+use agent::stored_text;
 use jiff::tz::TimeZone;
 use proto::v1;
 use proto_types::LogTime;
@@ -202,7 +203,7 @@ impl From<&ProofInfo> for ProofView {
             "failed" => "failed",
             _ => "unproved",
         };
-        Self { source: proof.source.clone(), state, reason: proof.reason.clone() }
+        Self { source: proof.source.clone(), state, reason: stored_text::reason(&proof.reason) }
     }
 }
 
@@ -214,7 +215,7 @@ impl From<&v1::SourceProof> for ProofView {
             // What a newer coordinator says and we do not know is not proved to us.
             v1::ProofState::Unproved | v1::ProofState::Unspecified => "unproved",
         };
-        Self { source: proof.source.clone(), state, reason: proof.reason.clone() }
+        Self { source: proof.source.clone(), state, reason: stored_text::reason(&proof.reason) }
     }
 }
 

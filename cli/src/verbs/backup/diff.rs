@@ -4,6 +4,7 @@ use agent::OpenedPoint;
 use agent::history::Told;
 use agent::inspect::{self, ChangedItem, PointDiff, ShownItem};
 use agent::shown::plain;
+use agent::stored_text;
 use clap::Args;
 use serde::Serialize;
 
@@ -145,9 +146,9 @@ impl DiffView {
 
 fn what(change: &ChangedItem) -> String {
     match (&change.old.about, &change.new.about, change.content, change.metadata) {
-        (Some(old), Some(new), ..) if old != new && change.told.lines.is_empty() => {
-            plain(&format!("{old} -> {new}"))
-        }
+        (Some(old), Some(new), ..) if old != new && change.told.lines.is_empty() => plain(
+            &format!("{} -> {}", stored_text::description(old), stored_text::description(new)),
+        ),
         _ if !change.compared => "may differ".to_owned(),
         (.., true, true) => "content and attributes".to_owned(),
         (.., true, false) => "content".to_owned(),

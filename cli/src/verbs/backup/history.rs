@@ -14,6 +14,7 @@ use agent::point_store::PointInfo;
 use agent::progress::{Progress, ProgressEvent};
 use agent::shown::{self, plain};
 use agent::sources::vault::{Restorable, version_to_restore};
+use agent::stored_text;
 use bundle::{Item, ItemKey, ItemKind};
 use clap::Args;
 use indicatif::ProgressBar;
@@ -391,9 +392,11 @@ impl States<'_> {
         let (place, caveat) = match self.ways.of(stretch) {
             WayBack::Proved(place) => (place, None),
             WayBack::Unproved(place, why) => {
+                let why = stored_text::reason(why);
                 (place, Some(format!("the source is incomplete in this backup: {why}")))
             }
             WayBack::Failed(why) => {
+                let why = stored_text::reason(why);
                 return (
                     None,
                     Some(format!("the source failed in every backup that has this version: {why}")),

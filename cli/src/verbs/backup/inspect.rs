@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use agent::inspect::{self, ShownItem};
 use agent::shown::plain;
+use agent::stored_text;
 use clap::Args;
 use proto::v1;
 use proto::v1::ReadPurpose;
@@ -174,7 +175,8 @@ fn item_rows(items: &[ShownItem]) -> String {
 
 /// What a record says of itself, to stand behind its path.
 pub(super) fn about(item: &ShownItem) -> String {
-    item.about.as_ref().map(|about| format!(" ({})", plain(about))).unwrap_or_default()
+    let about = item.about.as_deref().map(stored_text::description);
+    about.map(|about| format!(" ({})", plain(&about))).unwrap_or_default()
 }
 
 pub(super) fn shown_path(item: &ShownItem) -> String {

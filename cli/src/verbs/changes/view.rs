@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use agent::history::{self, Burst, Change, Event, Home, Likeness, Told};
 use agent::inspect::word_of;
 use agent::shown::plain;
+use agent::stored_text;
 use bundle::ProofState;
 use jiff::tz::TimeZone;
 use proto_types::LogTime;
@@ -369,6 +370,7 @@ fn notes(
         let (ProofState::Failed(why) | ProofState::Unproved(why)) = &proof.state else {
             return None;
         };
+        let why = stored_text::reason(why);
         Some(format!(
             "changes in source {} may be missing because it is not complete in {}: {why}",
             proof.source,

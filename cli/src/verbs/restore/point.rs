@@ -3,6 +3,7 @@
 use agent::OpenedPoint;
 use agent::point_store::{Offered, PointInfo, PointSelector, ProofInfo};
 use agent::shown::plain;
+use agent::stored_text;
 use bundle::{Proof, ProofState};
 use jiff::tz::TimeZone;
 use proto::v1::ReadPurpose;
@@ -145,7 +146,7 @@ pub(crate) fn not_proved(opened: &OpenedPoint) -> Vec<ProofInfo> {
             ProofState::Failed(reason) => ("failed", reason),
         };
         let (source, state) = (proof.source.clone(), state.to_owned());
-        Some(ProofInfo { source, state, reason: reason.clone() })
+        Some(ProofInfo { source, state, reason: stored_text::reason(reason) })
     };
     opened.manifest().proofs.iter().filter_map(unproved).collect()
 }
