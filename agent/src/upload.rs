@@ -124,10 +124,7 @@ impl Uploader {
                     "upload interrupted; resuming at the next coordinator"
                 );
             }
-            // Another stream of this backup may have turned away from it already.
-            if self.client.channel().1 == address {
-                self.client.turn();
-            }
+            self.client.move_on_from(&address);
             tokio::time::sleep(delays.next().unwrap_or(PAUSE_MAX)).await;
         }
     }

@@ -397,6 +397,15 @@ impl FleetClient {
         self.preferred.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Moves on to the next coordinator, unless the client has already left `failed`.
+    ///
+    /// Concurrent calls fail together. If each moved on, they could arrive at the same coordinator again.
+    pub fn move_on_from(&self, failed: &str) {
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let next = |at: usize| (*known[at % known.len()].address == *failed).then_some(at + 1);
+        let _ = self.preferred.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+    }
+
     /// Makes one unary call, trying all coordinators until the policy's time is over. `call` gets
     /// a fresh channel each time and must send the same request each time.
     ///
@@ -483,7 +492,7 @@ impl FleetClient {
             }
             tracing::debug!(what, %address, code = %error.code(), %error, "retrying");
             self.note_trouble(what, Some(error));
-            self.turn();
+            self.move_on_from(&address);
             // The next one may be all right.
             if let Some(delay) = delays.next().filter(|_| !is_new) {
                 tokio::time::sleep(delay).await;
@@ -549,6 +558,33 @@ fn known(env: &Env, tls: &ClientTls, address: &str) -> Known {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn concurrent_calls_leave_a_failed_coordinator() {
+        crate::tls::install_crypto_provider();
+        let env = Env::system();
+        let fleet = FleetId::random(&*env.random);
+        let tls = ClientTls::pinned([0; 32], fleet).unwrap();
+        let addresses = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"].map(String::from).to_vec();
+        let policy =
+            RetryPolicy { total_timeout: Duration::from_secs(5), ..RetryPolicy::default() };
+        let client = FleetClient::of_fleet(env, addresses, &tls, fleet, policy).unwrap();
+        // The channels are never used. As many calls as coordinators fail at the same time.
+        let together = tokio::sync::Barrier::new(3);
+        let call = || {
+            client.call_any("testing", |_| async {
+                if &*client.channel().1 != "127.0.0.1:1" {
+                    return Ok(tonic::Response::new(()));
+                }
+                together.wait().await;
+                Err(ApiError::new(Code::Unavailable, "no quorum").into())
+            })
+        };
+        let answers = tokio::join!(call(), call(), call());
+        for answer in <[_; 3]>::from(answers) {
+            assert_eq!(&*answer.unwrap().1, "127.0.0.1:2");
+        }
+    }
 
     #[test]
     fn what_one_coordinators_disk_refuses_is_asked_of_another() {

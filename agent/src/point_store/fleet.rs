@@ -155,7 +155,9 @@ impl PointStore for FleetPointStore {
         length: u64,
     ) -> BoxStream<'_, Result<Bytes, StoreError>> {
         let end = (length > 0).then(|| offset.saturating_add(length));
-        let state = Reading { store: self, bundle, offset, end, stream: None, fruitless: 0 };
+        let address = Arc::default();
+        let state =
+            Reading { store: self, bundle, offset, end, stream: None, address, fruitless: 0 };
         stream::try_unfold(state, |mut reading| async move {
             Ok(reading.next().await?.map(|chunk| (chunk, reading)))
         })
@@ -195,6 +197,8 @@ struct Reading<'a> {
     /// Where to stop; of a read to the end it is known once the first message came.
     end: Option<u64>,
     stream: Option<Streaming<v1::ReadBundleResponse>>,
+    /// Address of the coordinator that serves the stream.
+    address: Arc<str>,
     fruitless: u32,
 }
 
@@ -219,7 +223,7 @@ impl Reading<'_> {
                     tracing::debug!(bundle = %self.bundle, %error, "retrying the read on another coordinator");
                     self.fruitless += 1;
                     self.stream = None;
-                    self.store.client.turn();
+                    self.store.client.move_on_from(&self.address);
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(error) => return Err(error.into()),
@@ -247,7 +251,8 @@ impl Reading<'_> {
                     offset: self.offset,
                     length: self.end.map_or(0, |end| end - self.offset),
                 };
-                let (channel, _) = self.store.client.channel();
+                let (channel, address) = self.store.client.channel();
+                self.address = address;
                 let mut client = CatalogClient::new(channel);
                 let response = tokio::time::timeout(SILENCE_MAX, client.read_bundle(request))
                     .await
