@@ -449,7 +449,11 @@ impl BackupService {
         let view = self.0.raft.local();
         let state = &view.state;
         let row = state.cluster(&cluster).ok_or_else(|| super::vanished("cluster"))?;
-        let point = state.point(&cluster, sequence).ok_or_else(|| super::vanished("point"))?;
+        // A retried commit can arrive after newer backups have replaced this one.
+        let point = state.point(&cluster, sequence).ok_or_else(|| {
+            let message = format!("backup {sequence} was committed, but has since been pruned");
+            ApiError::new(Code::PointNotFound, message)
+        })?;
         telemetry::point_committed(cluster, sequence, point.stored_bytes_added);
         self.0.keeper.write_head_record(&view, cluster).await;
         let generation = state.former_recovery_keys().count();
