@@ -79,9 +79,7 @@ pub struct Report {
     pub faults_ms: u64,
     /// What never may happen and did.
     pub failure: Option<String>,
-    /// Lines of the log, and the SHA-256 of them.
-    pub log: (u64, String),
-    /// The last of them.
+    /// The last lines of the log.
     pub tail: String,
     /// Simulated milliseconds in all, and those that healing took.
     pub simulated: (u64, u64),
@@ -138,7 +136,6 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
             seed,
             faults_ms,
             failure: world.oracle.failure(),
-            log: world.trace.digest(),
             tail: world.trace.tail(),
             simulated: (world.now, healed),
             totals: world.oracle.totals(),

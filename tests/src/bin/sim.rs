@@ -1,85 +1,154 @@
-//! Simulates fleets, one seed after the other: `sim --seeds 0..2000`, `sim --seed 7 --trace`, or `sim
-//! --forever`. Ends with 1 and the command that repeats it when a seed failed.
+//! Command line of the deterministic simulator: `sim --seeds 0..2000` or `sim --seed 7 --trace`.
+//!
+//! Each seed runs in its own process. Process-wide state, such as log throttling, would otherwise
+//! carry over from earlier seeds, and a failure could not be replayed.
 
 use std::collections::BTreeMap;
-use std::process::ExitCode;
+use std::ops::Range;
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::{Mutex, mpsc};
 use std::time::Instant;
 
 use clap::Parser;
-use tests::sim::{self, Report};
+use serde::{Deserialize, Serialize};
+use tests::sim;
 
 /// Simulates fleets of coordinators and agents under faults.
 #[derive(Parser)]
 struct Arguments {
-    /// Seeds to run, the last one not included
+    /// Seeds to run, excluding the last
     #[arg(long, value_name = "A..B", default_value = "0..20", value_parser = range)]
-    seeds: std::ops::Range<u64>,
-    /// Run this seed only
-    #[arg(long)]
+    seeds: Range<u64>,
+    /// Run only this seed
+    #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Simulated seconds of faults in each
+    /// Simulated seconds of faults per seed
     #[arg(long, value_name = "SECONDS", default_value_t = sim::FAULTS_MS / 1000)]
     faults: u64,
-    /// Print the log of every seed
-    #[arg(long)]
+    /// Print the seed's log
+    #[arg(long, requires = "seed")]
     trace: bool,
-    /// Go on with the seeds that follow for as long as it is let
-    #[arg(long)]
-    forever: bool,
-    /// Go on after a seed that failed
+    /// Continue after a seed fails
     #[arg(long)]
     keep_going: bool,
+    /// Print the summary as JSON, for the parent process
+    #[arg(long, requires = "seed", hide = true)]
+    json: bool,
 }
 
-fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
+/// Results of one or more seeds.
+#[derive(Default, Serialize, Deserialize)]
+struct Summary {
+    seeds: u64,
+    failures: Vec<String>,
+    acknowledged: u64,
+    pruned: u64,
+    simulated_ms: u64,
+    faults: BTreeMap<String, u64>,
+}
+
+impl Summary {
+    fn add(&mut self, other: Self) {
+        self.seeds += other.seeds;
+        self.failures.extend(other.failures);
+        self.acknowledged += other.acknowledged;
+        self.pruned += other.pruned;
+        self.simulated_ms += other.simulated_ms;
+        for (name, count) in other.faults {
+            *self.faults.entry(name).or_default() += count;
+        }
+    }
+
+    fn print(&self, started: Instant) {
+        println!(
+            "{} seeds in {} s, {} failed; {} backups acknowledged, {} pruned, {} faults, {} simulated hours",
+            self.seeds,
+            started.elapsed().as_secs(),
+            self.failures.len(),
+            self.acknowledged,
+            self.pruned,
+            self.faults.values().sum::<u64>(),
+            self.simulated_ms / 3_600_000,
+        );
+    }
+}
+
+fn range(text: &str) -> Result<Range<u64>, String> {
     let ends = text.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
-    ends.ok_or_else(|| "write it as 0..2000".to_owned())
+    ends.filter(|seeds| !seeds.is_empty()).ok_or_else(|| "expected a range such as 0..2000".into())
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let mut seeds = arguments.seed.map_or(arguments.seeds, |seed| seed..seed + 1);
-    if arguments.forever {
-        seeds.end = u64::MAX;
-    }
-    let began = Instant::now();
-    let mut faults: BTreeMap<&'static str, u64> = BTreeMap::new();
-    let (mut count, mut failed, mut points, mut simulated) = (0_u64, 0_u64, 0_u64, 0_u64);
-    let mut pruned = 0;
-    for seed in seeds {
-        let report = sim::run(seed, arguments.faults * 1000, arguments.trace);
-        count += 1;
-        points += report.totals.0;
-        pruned += report.pruned;
-        simulated += report.simulated.0;
-        report.faults.iter().for_each(|(name, times)| *faults.entry(name).or_default() += times);
-        if report.failure.is_some() {
-            failed += 1;
-            tell(&report);
-            if !arguments.keep_going {
-                break;
-            }
+    let started = Instant::now();
+    let summary = match arguments.seed {
+        Some(seed) => run_here(seed, &arguments),
+        None => run_in_parallel(&arguments, started),
+    };
+    if arguments.json {
+        println!("{}", serde_json::to_string(&summary).expect("a summary is serializable"));
+    } else {
+        if arguments.seed.is_some() {
+            summary.failures.iter().for_each(|failure| println!("{failure}"));
         }
-        if count.is_multiple_of(100) || arguments.seed.is_some() {
-            let took = began.elapsed().as_secs_f64();
-            println!(
-                "{count} seeds, {failed} failed, {points} points acknowledged, {} simulated hours in {took:.0} s; \
-                 seed {seed}: {} lines, sha256 {}",
-                simulated / 3_600_000,
-                report.log.0,
-                report.log.1
-            );
-        }
+        summary.print(started);
+        println!("faults: {:?}", summary.faults);
     }
-    let took = began.elapsed().as_secs_f64();
-    println!(
-        "{count} seeds in {took:.1} s, {failed} failed; {points} points acknowledged, {pruned} pruned; faults: {faults:?}"
-    );
-    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if summary.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn tell(report: &Report) {
-    let failure = report.failure.as_deref().unwrap_or_default();
-    println!("seed {} failed: {failure}", report.seed);
-    println!("  again: {}", report.again());
+fn run_here(seed: u64, arguments: &Arguments) -> Summary {
+    let report = sim::run(seed, arguments.faults * 1000, arguments.trace);
+    let describe = |failure| format!("seed {seed} failed: {failure}\n  replay: {}", report.again());
+    Summary {
+        seeds: 1,
+        failures: report.failure.iter().map(describe).collect(),
+        acknowledged: report.totals.0,
+        pruned: report.pruned,
+        simulated_ms: report.simulated.0,
+        faults: report.faults.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect(),
+    }
+}
+
+fn run_in_child(seed: u64, faults: u64) -> Summary {
+    let output = Command::new(std::env::current_exe().expect("the simulator's path"))
+        .args(["--json", "--seed", &seed.to_string(), "--faults", &faults.to_string()])
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("the simulator starts");
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| Summary {
+        seeds: 1,
+        failures: vec![format!("seed {seed} failed: the simulator ended with {}", output.status)],
+        ..Summary::default()
+    })
+}
+
+/// Runs the seeds on all cores, and prints failures and progress.
+fn run_in_parallel(arguments: &Arguments, started: Instant) -> Summary {
+    let seeds = Mutex::new(arguments.seeds.clone());
+    let next_seed = || seeds.lock().expect("no worker panics with the lock").next();
+    let (sender, results) = mpsc::sync_channel(0);
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            let sender = sender.clone();
+            scope.spawn(move || {
+                while let Some(seed) = next_seed()
+                    && sender.send(run_in_child(seed, arguments.faults)).is_ok()
+                {}
+            });
+        }
+        drop(sender);
+        let mut total = Summary::default();
+        for result in results {
+            result.failures.iter().for_each(|failure| println!("{failure}"));
+            total.add(result);
+            if !total.failures.is_empty() && !arguments.keep_going {
+                break;
+            }
+            if total.seeds.is_multiple_of(100) {
+                total.print(started);
+            }
+        }
+        total
+    })
 }

@@ -58,6 +58,10 @@ pub fn restore_minority(world: &mut World) {
 /// Restores a majority, lets it commit a second history, and then reconnects the intact nodes.
 pub fn restore_majority(world: &mut World) {
     let quorum = world.voters().len() / 2 + 1;
+    if quorum == world.voters().len() {
+        // With two voters, no coordinator would keep the original history.
+        return restore_minority(world);
+    }
     let split = take_images(world, quorum);
     // Clients cannot expect linearizability across a rollback.
     world.desk.stop_reading();

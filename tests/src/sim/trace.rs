@@ -1,11 +1,10 @@
-//! What happened in a simulation, line by line, and a digest of it: the same seed gives the same bytes.
-//! Lines come from the simulation itself and from the product's own events.
+//! The log of a simulation, with lines from the simulator and from the product's tracing events.
+//! The same seed produces the same bytes.
 
 use std::cell::{Cell, RefCell};
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use sha2::{Digest, Sha256};
 use tracing::field::{Field, Visit};
 use tracing::span;
 use tracing::subscriber::Interest;
@@ -56,8 +55,6 @@ pub struct Trace(Arc<Mutex<Inner>>);
 
 struct Inner {
     now: u64,
-    digest: Sha256,
-    lines: u64,
     last: std::collections::VecDeque<String>,
     /// Cut out of every line: a directory that has another name each time.
     place: String,
@@ -70,8 +67,6 @@ impl Trace {
     pub fn new(place: &str, printed: bool) -> Self {
         Self(Arc::new(Mutex::new(Inner {
             now: 0,
-            digest: Sha256::new(),
-            lines: 0,
             last: std::collections::VecDeque::new(),
             place: place.to_owned(),
             printed,
@@ -99,8 +94,6 @@ impl Trace {
         let now = inner.now;
         let text = text.to_string().replace(&inner.place, "~");
         let line = format!("{:>4}.{:03} {:<7} {text}\n", now / 1000, now % 1000, speaker());
-        inner.digest.update(line.as_bytes());
-        inner.lines += 1;
         if inner.printed {
             print!("{line}");
         }
@@ -108,13 +101,6 @@ impl Trace {
             inner.last.pop_front();
         }
         inner.last.push_back(line);
-    }
-
-    /// Number of lines and the digest of their bytes.
-    #[must_use]
-    pub fn digest(&self) -> (u64, String) {
-        let inner = self.lock();
-        (inner.lines, hex::encode(inner.digest.clone().finalize()))
     }
 
     /// The last lines.

@@ -193,6 +193,8 @@ pub async fn back_up(
                     code if code.is_retryable() => {}
                     // Of these the next backup makes the best.
                     Code::Busy | Code::SessionExpired | Code::StaleHead | Code::LeaseGone => {}
+                    // A cloned agent committed newer backups, and this one's predecessor was pruned.
+                    Code::PointNotFound => {}
                     _ => oracle.fail(format!("an agent was refused for good: {error}")),
                 }
             }
