@@ -35,7 +35,10 @@ pub enum SealError {
     )]
     TooManyDeks,
     /// The identity says another lineage than the keyring.
-    #[error("the keyring has lineage {keyring}, but the bundle has lineage {identity}")]
+    #[error(
+        "cannot encrypt the bundle: it is for key lineage {identity}, but the agent's keys are \
+         from lineage {keyring}"
+    )]
     Lineage {
         /// The keyring's.
         keyring: u32,
@@ -55,13 +58,15 @@ pub enum SealError {
         bundle: BundleFormat,
     },
     /// The public recovery key is no point that can be sealed to.
-    #[error("the recovery key {0} is not valid: check recovery.pub")]
+    #[error(
+        "cannot encrypt with recovery key {0}: it is not a valid public key; check recovery.pub"
+    )]
     RecoveryKey(KeyFingerprint),
     /// The manifest contradicts itself.
     #[error("the manifest is not valid")]
     Manifest(#[from] ManifestError),
     /// The cipher refused, which no input within the limits makes it do.
-    #[error("the cipher rejected the input")]
+    #[error("encryption failed: the cipher rejected the input")]
     Cipher,
 }
 
@@ -131,8 +136,8 @@ pub enum OpenError {
     },
     /// A point said to equal an older one, without the cluster's signature that it does.
     #[error(
-        "the statement that nothing has changed since backup {since} is not signed by the \
-         cluster's signing key: try another coordinator"
+        "this backup is marked as unchanged since backup {since}, but that claim is not signed by \
+         the cluster's signing key: try another coordinator"
     )]
     BadStatement {
         /// The point it is said to equal.
@@ -159,8 +164,8 @@ pub enum OpenError {
     },
     /// Another manifest under the number of one already seen.
     #[error(
-        "the backup history has forked: backup {sequence} was returned with manifest {offered}, \
-         but {known} was seen earlier; try another coordinator"
+        "the backup history has forked: backup {sequence} differs from the one that this machine \
+         saw earlier (its manifest is {offered}, and was {known}); try another coordinator"
     )]
     Forked {
         /// The point.
@@ -172,7 +177,7 @@ pub enum OpenError {
     },
     /// A record's lengths do not fit the body.
     #[error(
-        "the bundle is damaged: record {index} does not match the bundle body; download it again"
+        "the bundle is damaged: record {index} has an invalid length or format; download it again"
     )]
     Record {
         /// Number of the record, from 0.
@@ -188,13 +193,14 @@ pub enum OpenError {
     },
     /// The record is not the one that the reference names.
     #[error(
-        "blob {0} is damaged or not at the location given in its manifest: download its bundle \
-         again"
+        "a chunk of backup data (blob {0}) is damaged or missing from its bundle: download the \
+         bundle again"
     )]
     Blob(BlobId),
     /// It opens, and is written in a way that this program does not know.
     #[error(
-        "blob {0} was written by a newer version of strongroom: upgrade to that version or later"
+        "a chunk of backup data (blob {0}) was written by a newer version of strongroom: upgrade \
+         to that version or later"
     )]
     NewerBlob(BlobId),
     /// The same of a record of a manifest, a key bundle or its wraps.
@@ -207,8 +213,8 @@ pub enum OpenError {
         index: u32,
     },
     /// A record of a manifest or key bundle does not open.
-    #[error("the {} bundle is damaged or was assembled from other bundles: cannot decrypt record \
-         {index}; download it again", kind.as_str())]
+    #[error("the {} bundle is damaged or has been tampered with: cannot decrypt record \
+         {index}; download the bundle again", kind.as_str())]
     Sealed {
         /// The file's kind.
         kind: BundleKind,
@@ -224,7 +230,10 @@ pub enum OpenError {
         what: &'static str,
     },
     /// The keyring lacks the key.
-    #[error("the keyring does not contain data key {0}: use the key bundle of the same backup")]
+    #[error(
+        "cannot decrypt the data: the key bundle does not contain data key {0}; use the key \
+         bundle of the same backup"
+    )]
     UnknownDek(DekId),
     /// The key bundle lacks a secret that the point needs.
     #[error("the key bundle does not contain secret {0}: use the key bundle of the same backup")]
@@ -247,9 +256,9 @@ pub enum OpenError {
     },
     /// The recovery key that the wraps name is not the pinned one.
     #[error(
-        "the wrapped keys were encrypted with recovery key {found}, not with the pinned key \
-         {expected}: compare the fingerprints, and enroll again if the fleet's recovery key was \
-         rotated"
+        "the backup's keys are encrypted with recovery key {found}, but the pinned recovery key \
+         is {expected}: compare both fingerprints with `strongroom key status`, and enroll again \
+         if the fleet's recovery key was rotated"
     )]
     NotThePinnedRecoveryKey {
         /// The pinned one.
@@ -258,7 +267,10 @@ pub enum OpenError {
         found: KeyFingerprint,
     },
     /// The wraps belong to another key bundle.
-    #[error("the wrapped keys belong to key bundle {found}, not to {expected}")]
+    #[error(
+        "cannot decrypt key bundle {expected}: the wrapped keys provided for it belong to key \
+         bundle {found}"
+    )]
     WrongWraps {
         /// The key bundle at hand.
         expected: BundleId,

@@ -33,8 +33,8 @@ pub enum CombineError {
     None,
     /// Of different splittings.
     #[error(
-        "share {index} belongs to set {set}, but share {first_index} belongs to set {first}: \
-         shares from different sets cannot be combined"
+        "share {index} belongs to set {set}, but share {first_index} belongs to set {first}: only \
+         shares that were created together can be combined"
     )]
     Mixed {
         /// Place of the one that differs, from 0.
@@ -49,7 +49,7 @@ pub enum CombineError {
         first: ShareSet,
     },
     /// The same share twice.
-    #[error("share {index} of set {set} was provided twice: each share counts only once")]
+    #[error("share {index} was provided twice (set {set}): each share counts only once")]
     Twice {
         /// Place of the second, from 0.
         at: usize,
@@ -62,7 +62,7 @@ pub enum CombineError {
     },
     /// Two with one number.
     #[error(
-        "two different shares claim to be share {index} of set {set}: at least one of them has \
+        "two different shares both have the number {index} (set {set}): at least one of them has \
          been altered"
     )]
     Contradiction {
@@ -77,7 +77,8 @@ pub enum CombineError {
     },
     /// Fewer than the threshold.
     #[error(
-        "only {found} of the {} required shares {}: provide any {} of the {} shares of set {set}",
+        "only {found} of the {} required shares {}: provide any {} of the {} shares that were \
+         created together (set {set})",
         set.threshold(),
         if *found == 1 { "was provided" } else { "were provided" },
         set.threshold(),
@@ -91,8 +92,8 @@ pub enum CombineError {
     },
     /// All is well formed, but what comes out is another key.
     #[error(
-        "the shares of set {set} reconstruct a different key ({found}): at least one of them has \
-         been altered, although its checksum is valid"
+        "the shares (set {set}) reconstruct the wrong key, {found}: at least one of them has been \
+         altered, although its checksum is valid"
     )]
     OtherKey {
         /// The set.
@@ -102,7 +103,7 @@ pub enum CombineError {
     },
     /// All is well formed, but only without one of them the key comes out.
     #[error(
-        "share {index} of set {set} has been altered, although its checksum is valid: the other \
+        "share {index} (set {set}) has been altered, although its checksum is valid: the other \
          shares reconstruct the key without it"
     )]
     OddOne {
@@ -238,7 +239,10 @@ pub fn check_next(given: &[&RecoveryShare], share: &RecoveryShare) -> Result<(),
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AttestError {
     /// It says so itself.
-    #[error("share {index} belongs to set {found}, not to set {expected}")]
+    #[error(
+        "share {index} belongs to set {found}, but this recovery.pub was created together with \
+         set {expected}"
+    )]
     OtherSet {
         /// The share's number.
         index: u8,
@@ -248,7 +252,7 @@ pub enum AttestError {
         expected: ShareSet,
     },
     /// It says it is, but another one was made.
-    #[error("share {index} of set {set} has been altered, although its checksum is valid")]
+    #[error("share {index} (set {set}) has been altered, although its checksum is valid")]
     OtherShare {
         /// The share's number.
         index: u8,

@@ -84,7 +84,7 @@ impl Recovery {
             }
             Origin::Shares(set) => {
                 format!(
-                    "the shares of set {} do not reconstruct the recovery key of {whose}",
+                    "these shares (set {}) do not reconstruct the recovery key of {whose}",
                     set.id()
                 )
             }
@@ -175,8 +175,8 @@ pub(crate) fn explain(error: &CombineError, places: &[&str]) -> CliError {
         CombineError::Mixed { at, first, .. } => (
             format!("{}: {error}", place(*at)),
             format!(
-                "pass {} from the same set; `strongroom key status --recovery-pub FILE` shows the \
-                 set of a recovery.pub",
+                "pass {} from the same set. The first line of a share names its set, and \
+                 `strongroom key status --recovery-pub FILE` shows which set you need",
                 count(first.threshold(), "share")
             ),
         ),

@@ -176,8 +176,8 @@ pub enum SnapshotFileError {
     },
     /// The state has a feature level that this version does not support.
     #[error(
-        "the snapshot needs feature level {found}, and this strongroom supports up to level {}: use a newer \
-         strongroom",
+        "the snapshot was saved by a newer version of strongroom (it needs feature level {found}, \
+         and this version supports up to level {}): use a newer strongroom",
         Level::NEWEST
     )]
     Level {

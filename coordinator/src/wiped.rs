@@ -146,10 +146,10 @@ pub(crate) fn removed(this: NodeId) -> ApiError {
     ApiError::new(
         Code::PermissionDenied,
         format!(
-            "node {this} was removed from the fleet, and its ID cannot be reused. To reuse this \
-             host, move its config directory and data_dir away, then run the join command that \
-             `strongroom node token` prints. With an external CA, add it with `strongroom node \
-             add` and start it under its new ID"
+            "coordinator {this} was removed from the fleet, and its ID cannot be reused. To reuse \
+             this host, move its config directory and data_dir away, then run the join command \
+             that `strongroom node token` prints. With an external CA, add it with `strongroom \
+             node add` and start it under its new ID"
         ),
     )
 }

@@ -84,7 +84,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     assert_eq!(held["point"], "harbour@1");
     let asking = ["cluster", "delete", "harbour"];
     let refused = gone.cli.run(&asking).await;
-    refused.assert_refused("a held point", Code::Conflict, &["are held"]);
+    refused.assert_refused("a held point", Code::Conflict, &["backup holds"]);
     let asked = until_in(std::time::Duration::from_secs(120), "the hold is over", async || {
         let done = gone.cli.run(&asking).await;
         (done.exit == 0).then(|| done.json())

@@ -292,7 +292,7 @@ async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
     fleet.json(1, &["node", "remove", "coordinator-3"]).await;
     let anew = fleet.token(2, &[]).await;
     let done = fleet.join(2, &anew).await;
-    let parts = ["node 3 was removed", "move its config directory", "node token"];
+    let parts = ["coordinator 3 was removed", "move its config directory", "node token"];
     done.assert_refused("a removed one", Code::PermissionDenied, &parts);
 }
 

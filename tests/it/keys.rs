@@ -70,7 +70,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
             &format!("without {kinds:?}"),
             refused,
             Code::KeyBundleIncomplete,
-            &["lacks", "upload it"],
+            &["missing", "upload"],
         );
     }
     let mut unnamed = without(&files, &whole, &["key", "wraps"]);

@@ -255,7 +255,11 @@ async fn membership_bad_input_is_refused_with_what_to_do() {
         (&["node", "promote", "nobody"][..], Code::InvalidArgument, &["coordinator-1"][..]),
         (&["node", "add", "four", "--address", "nowhere"], Code::InvalidArgument, &["HOST:PORT"]),
         (&["node", "add", "Four!", "--address", "a:1"], Code::InvalidArgument, &["lower-case"]),
-        (&["node", "add", "coordinator-1", "--address", "a:1"], Code::AlreadyExists, &["node 1"]),
+        (
+            &["node", "add", "coordinator-1", "--address", "a:1"],
+            Code::AlreadyExists,
+            &["coordinator 1"],
+        ),
         (&["node", "abandon-change"], Code::Conflict, &["start one first"]),
         (&["node", "transfer-leader", "9"], Code::InvalidArgument, &["not found"]),
     ] {

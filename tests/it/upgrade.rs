@@ -138,7 +138,7 @@ async fn rise_from_the_first_level(old: &Path) {
             assert!(home(&fleet, node).contains("version 1\n"));
         }
         if node == leader {
-            let names = format!("node {last} runs strongroom");
+            let names = format!("coordinator {last} is too old");
             let refused = confirm_time(&admin, &fleet.address(first)).await;
             // Whoever leads says it: a new program names the old one.
             let error = refused.expect_err("one is left");

@@ -165,7 +165,7 @@ async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
     request.sequence += 1;
     cluster.upload(&address, &lease, &files.config).await.expect("taken");
     let refused = cluster.party.backup(&address).commit_point(request).await.answer();
-    assert_refused("not the next point", refused, Code::StaleHead, &["does not follow"]);
+    assert_refused("not the next point", refused, Code::StaleHead, &["newest backup"]);
     end(fleet, cluster, &lease).await;
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let refused = cluster.party.backup(&address).commit_point(request).await.answer();

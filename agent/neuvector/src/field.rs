@@ -102,7 +102,10 @@ pub enum Shut {
     )]
     OtherBuild,
     /// See [`Seal::Unknown`].
-    #[error("the field is not in NeuVector's encryption format")]
+    #[error(
+        "the field should contain a value that NeuVector encrypted, but the value is damaged or \
+         not encrypted"
+    )]
     Malformed,
 }
 

@@ -328,21 +328,21 @@ fn share_errors_say_what_to_do_in_words() {
             refused(&[&one[0]]),
             Code::KeyMissing,
             format!(
-                "only 1 of the 3 required shares was provided: provide any 3 of the 5 shares of set {set}"
+                "only 1 of the 3 required shares was provided: provide any 3 of the 5 shares that were created together (set {set})"
             ),
         ),
         (
             refused(&[&one[0], &other[1]]),
             Code::WrongKey,
             format!(
-                "share 2 belongs to set {other_set}, but share 1 belongs to set {set}: shares from different \
-                 sets cannot be combined"
+                "share 2 belongs to set {other_set}, but share 1 belongs to set {set}: only shares that \
+                 were created together can be combined"
             ),
         ),
         (
             refused(&[&one[0], &read(&one[0].to_text())]),
             Code::InvalidArgument,
-            format!("share 1 of set {set} was provided twice: each share counts only once"),
+            format!("share 1 was provided twice (set {set}): each share counts only once"),
         ),
     ] {
         assert_eq!((error.code(), error.to_string()), (code, said));

@@ -202,11 +202,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             vec!["share-1", "share-2"],
             7,
             "KEY_MISSING",
-            vec![
-                format!("any 3 of the 5 shares of set {set}"),
-                "2 of the 3".into(),
-                "1 more share".into(),
-            ],
+            vec![set.clone(), "2 of the 3".into(), "1 more share".into()],
         ),
         (
             "mixed sets",
@@ -274,7 +270,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             vec!["share-1", "share-2", "forged"],
             7,
             "WRONG_KEY",
-            vec![set.clone(), "reconstruct a different key".into(), "key attest".into()],
+            vec![set.clone(), "reconstruct the wrong key".into(), "key attest".into()],
         ),
         (
             "one too many, and wrong",
@@ -282,7 +278,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
             6,
             "DAMAGED",
             vec![
-                "forged: share 3 of set".into(),
+                "forged: share 3 ".into(),
                 "reconstruct the key without it".into(),
                 "omit this share".into(),
             ],
@@ -394,7 +390,7 @@ fn key_attest_checks_one_share_alone() {
     holders.write("short", &holders.text(2)[..40]);
     for (file, public, code, said) in [
         ("other", "recovery.pub", "WRONG_KEY", "other: share 2 belongs to set"),
-        ("forged", "recovery.pub", "DAMAGED", "forged: share 2 of set"),
+        ("forged", "recovery.pub", "DAMAGED", "forged: share 2 "),
         ("short", "recovery.pub", "KEY_TOO_SHORT", "short: "),
         ("share-1", "recovery-v1.pub", "KEY_MISSING", "this recovery.pub records no shares"),
         ("share-1", "share-2", "WRONG_KEY", "share-2 is a recovery key share, not a public"),

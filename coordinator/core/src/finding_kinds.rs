@@ -58,11 +58,11 @@ proto_types::finding_kinds! {
         "run `strongroom snapshot status` to see the error, then check [snapshots] in the \
          coordinators' configs, the credentials and the free space at the target; snapshots are \
          retried automatically, and the next successful one clears this finding";
-    /// Snapshots used to be scheduled, but the current leader has no snapshot schedule. If all
-    /// coordinators were lost, the fleet would be restored to the last snapshot.
+    /// Scheduled coordinator snapshots have stopped, because the leader's config has no `[snapshots]`
+    /// section. If you lose all coordinators, you can restore only what the last snapshot contains.
     SNAPSHOT_UNSCHEDULED = "snapshot-unscheduled", Critical, ByItself,
-        "add [snapshots] back to the config of every coordinator and restart them; to disable \
-         snapshots on purpose, set `schedule = \"never\"` in that section";
+        "add a [snapshots] section to every coordinator's config, then restart the coordinators. \
+         If you do not want scheduled snapshots, set `schedule = \"never\"` in that section";
     /// Quorum was lost, and one coordinator was forced to become the only voter. Data that only the
     /// other coordinators had is lost. The finding reports how many backups cannot be fully
     /// restored.
@@ -197,8 +197,9 @@ proto_types::finding_kinds! {
     SNAPSHOT_DAMAGED = "snapshot-damaged", Warning, ByPerson,
         "check this node's disk and kernel log, replace the disk if it shows more errors, then \
          clear this finding";
-    /// The coordinators' state is close to the maximum snapshot size. Above that size, snapshots
-    /// cannot be saved.
+    /// The coordinators' state (their index of clusters and backups) is larger than 3 GiB. Above
+    /// 4 GiB, you can no longer save coordinator snapshots, which you need for disaster recovery.
     STATE_LARGE = "state-large", Warning, ByItself,
-        "create another fleet for new clusters, and delete the clusters that you no longer need";
+        "shrink the state by deleting clusters that you no longer need, and enroll new clusters \
+         in a separate fleet";
 }

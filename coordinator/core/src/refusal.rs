@@ -60,8 +60,8 @@ pub enum Refusal {
     },
     /// The Kubernetes cluster is registered already.
     #[error(
-        "the Kubernetes cluster with kube-system UID {uid} is already registered as {cluster}: \
-         use that cluster"
+        "the Kubernetes cluster with kube-system UID {uid} is already registered as cluster \
+         {cluster}: enroll the agent under that cluster's name"
     )]
     KubeSystemUidTaken {
         /// The UID.
@@ -88,8 +88,8 @@ pub enum Refusal {
     },
     /// Another agent is active (E1), or this one never acquired an epoch.
     #[error(
-        "epoch {offered} of cluster {cluster} is stale (the current epoch is {current}): another \
-         agent is active; stop one of them or acquire a new epoch"
+        "this agent can no longer commit backups of cluster {cluster}: another agent is active \
+         (it has epoch {current}, and this one has epoch {offered}); stop one of them"
     )]
     StaleEpoch {
         /// Whose.
@@ -101,8 +101,8 @@ pub enum Refusal {
     },
     /// The point does not follow the cluster's head.
     #[error(
-        "backup {offered} of cluster {cluster} does not follow its newest backup, {head}: fetch \
-         the newest backup and collect again"
+        "backup {offered} of cluster {cluster} is not based on the cluster's newest backup, \
+         {head}: fetch the newest backup, then back up again"
     )]
     StaleHead {
         /// Whose.
@@ -114,9 +114,9 @@ pub enum Refusal {
     },
     /// The parent that was named is the head's number, but not its manifest.
     #[error(
-        "the parent manifest of the new backup of cluster {cluster} does not match its newest \
-         backup, {head}: fetch the newest backup again, and find out which coordinator served the \
-         other manifest"
+        "the new backup of cluster {cluster} is based on a copy of backup {head} that differs \
+         from the committed one: fetch that backup again, and find out which coordinator served \
+         the wrong copy"
     )]
     ParentManifestDiffers {
         /// Whose.
@@ -125,33 +125,39 @@ pub enum Refusal {
         head: Sequence,
     },
     /// The lease is over or never was.
-    #[error("lease {lease} has expired or does not exist: open a new lease and start again")]
+    #[error("the upload or download has expired or does not exist (lease {lease}): start it again")]
     LeaseGone {
         /// The lease.
         lease: LeaseId,
     },
     /// The lease id is taken.
-    #[error("lease {lease} is already in use for another operation: generate a new ID")]
+    #[error(
+        "cannot start the upload or download, because another one already uses its lease ID \
+         ({lease}): retry with a new random ID"
+    )]
     LeaseExists {
         /// The lease.
         lease: LeaseId,
     },
     /// The lease belongs to another upload.
     #[error(
-        "lease {lease} was not opened for this cluster, epoch and parent backup: open a new lease \
-         for this upload"
+        "the upload (lease {lease}) was started for another cluster, agent instance or parent \
+         backup: start a new upload"
     )]
     LeaseOfAnother {
         /// The lease.
         lease: LeaseId,
     },
     /// A commit of new content without an upload lease.
-    #[error("a backup with new content needs an upload lease: open an upload first")]
+    #[error(
+        "cannot commit a backup with new content without an upload lease: start an upload first"
+    )]
     LeaseRequired,
     /// A commit that carries its bundles, where they cannot come by the log now.
     #[error(
-        "cannot commit bundles inline during a membership change or while bundles are stored in a \
-         bucket: upload this backup's bundles first, then commit"
+        "a commit request cannot contain the backup's data while coordinators are being added or \
+         removed, or while bundles are stored in a bucket: upload this backup's bundles first, \
+         then commit"
     )]
     UploadFirst,
     /// The session's result is not kept any more, so that nobody can tell if it is a repeat.
@@ -175,8 +181,8 @@ pub enum Refusal {
     },
     /// The signature of an unchanged point does not fit (K3).
     #[error(
-        "the statement for backup {sequence} of cluster {cluster} has no valid signature over the \
-         newest manifest: sign it again with the cluster's signing key"
+        "backup {sequence} of cluster {cluster} is marked as unchanged, but its signature does \
+         not match the cluster's newest backup: sign it again with the cluster's signing key"
     )]
     BadStatement {
         /// Whose.
@@ -219,7 +225,10 @@ pub enum Refusal {
         prefix: BundlePrefix,
     },
     /// A bundle of the point that is neither added nor inherited.
-    #[error("the backup lacks its {role} {bundle}: upload it, or do not drop it")]
+    #[error(
+        "the backup is missing its {role} (bundle {bundle}): upload the bundle, or keep it from \
+         the parent backup"
+    )]
     RoleMissing {
         /// What it is for.
         role: Role,
@@ -235,7 +244,9 @@ pub enum Refusal {
         bundle: BundleId,
     },
     /// A manifest, key bundle or wraps that nothing in the point refers to.
-    #[error("bundle {bundle} is not used by the backup: drop it")]
+    #[error(
+        "bundle {bundle} is not used by the backup: remove it from the backup's list of bundles"
+    )]
     Surplus {
         /// The bundle.
         bundle: BundleId,
@@ -255,8 +266,8 @@ pub enum Refusal {
     },
     /// A needed bundle is not on a majority (B1).
     #[error(
-        "bundle {bundle} is stored on {have} of the {need} voters needed for a quorum: upload it \
-         again, or wait for it to be repaired"
+        "bundle {bundle} is stored on only {have} of the {need} coordinators needed for a quorum: \
+         upload it again, or wait for it to be repaired"
     )]
     BundleNotDurable {
         /// The bundle.
@@ -267,21 +278,24 @@ pub enum Refusal {
         need: u64,
     },
     /// No such coordinator was admitted.
-    #[error("unknown node {node}: add it first, or check the ID with `strongroom node list`")]
+    #[error(
+        "unknown coordinator {node}: add it first, or check the ID with `strongroom node list`"
+    )]
     NodeUnknown {
         /// The node.
         node: NodeId,
     },
     /// A removed coordinator does not come back.
     #[error(
-        "node {node} was removed from the fleet, and its ID cannot be reused: add it as a new node"
+        "coordinator {node} was removed from the fleet, and its ID cannot be reused: add it as a \
+         new coordinator"
     )]
     NodeWasRemoved {
         /// The node.
         node: NodeId,
     },
     /// The name is taken.
-    #[error("the name {name} already belongs to node {node}: choose another name")]
+    #[error("the name {name} already belongs to coordinator {node}: choose another name")]
     NodeNameTaken {
         /// The name.
         name: String,
@@ -290,8 +304,8 @@ pub enum Refusal {
     },
     /// A voter cannot be taken away just so.
     #[error(
-        "node {node} is a voter or is being promoted: remove it with `strongroom node remove` \
-         first"
+        "coordinator {node} is a voting member, or is about to become one: remove it with \
+         `strongroom node remove` first"
     )]
     NodeVotes {
         /// The node.
@@ -299,14 +313,14 @@ pub enum Refusal {
     },
     /// Another change of voters is not over.
     #[error(
-        "another membership change is in progress: wait until `strongroom node list` shows that \
-         it has finished"
+        "another membership change is in progress (a coordinator is being added or removed): wait \
+         until `strongroom node list` shows that it has finished"
     )]
     ChangeUnderWay,
     /// More than one voter at once, or none left.
     #[error(
-        "a membership change must add or remove exactly one voter, and cannot remove the last \
-         voter"
+        "a membership change must add or remove exactly one voting coordinator, and cannot remove \
+         the last voter"
     )]
     ChangeNotOneStep,
     /// There is nothing to seal or to end.
@@ -329,8 +343,8 @@ pub enum Refusal {
     },
     /// The fleet was restored since the agent's session began.
     #[error(
-        "the sessions of cluster {cluster} ended when the fleet was restored from a snapshot: \
-         open a new session"
+        "the agent session of cluster {cluster} expired when the fleet was restored from a \
+         snapshot: open a new session"
     )]
     SessionEnded {
         /// Whose.
@@ -338,8 +352,8 @@ pub enum Refusal {
     },
     /// A forced recovery of a node that does not vote alone.
     #[error(
-        "cannot force a recovery because node {node} is not the only voter: remove nodes with \
-         `strongroom node remove`"
+        "cannot force a recovery because coordinator {node} is not the only voter: remove the \
+         other coordinators with `strongroom node remove`"
     )]
     NotTheOnlyVoter {
         /// The node.
@@ -347,8 +361,8 @@ pub enum Refusal {
     },
     /// The address is taken.
     #[error(
-        "the address {address} already belongs to node {node}: choose another address, or move \
-         that node first"
+        "the address {address} already belongs to coordinator {node}: choose another address, or \
+         change that coordinator's address first"
     )]
     NodeAddressTaken {
         /// The address.
@@ -367,15 +381,21 @@ pub enum Refusal {
     },
     /// The move that was meant is not the one under way.
     #[error(
-        "the bundle storage location was changed concurrently: check `strongroom fleet bundles \
-         status` again"
+        "another request changed the bundle storage location at the same time: check `strongroom \
+         fleet bundles status` again"
     )]
     HomeChanged,
     /// Nothing goes to a bucket.
-    #[error("bundles are stored on the coordinators' disks: upload them to a coordinator")]
+    #[error(
+        "this fleet stores bundles on the coordinators' disks, not in a bucket: upload them to a \
+         coordinator"
+    )]
     BundlesOnDisks,
     /// An object that nobody announced.
-    #[error("this upload did not register bundle {bundle} for the bucket: upload it again")]
+    #[error(
+        "the coordinators have no record that this upload put bundle {bundle} in the bucket: \
+         upload it again"
+    )]
     ObjectUnknown {
         /// The bundle.
         bundle: BundleId,
@@ -394,8 +414,9 @@ pub enum Refusal {
     AuthorityMissing,
     /// A coordinator with an older program could not apply it.
     #[error(
-        "this operation needs feature level {needed}, but the fleet is at level {active}: upgrade \
-         every coordinator; `strongroom status` shows which ones are outdated"
+        "some coordinators are too old for this operation (it needs feature level {needed}, and \
+         the fleet is at level {active}): upgrade every coordinator; `strongroom status` shows \
+         which ones are outdated"
     )]
     LevelTooLow {
         /// What it needs.
@@ -405,8 +426,8 @@ pub enum Refusal {
     },
     /// Nothing ends by time.
     #[error(
-        "time is frozen because the clocks jumped: correct the clocks, then run `strongroom fleet \
-         confirm-time`"
+        "time is frozen for expiry and pruning because the coordinators' clocks jumped: correct \
+         the clocks, then run `strongroom fleet confirm-time`"
     )]
     TimeFrozen,
     /// A command about keys.
@@ -488,8 +509,8 @@ pub enum Refusal {
     },
     /// Nobody deletes what is held.
     #[error(
-        "backups of this cluster are held: `strongroom backup holds` shows when each hold expires, or which \
-         finding to clear"
+        "backups of this cluster are protected from deletion by a hold: `strongroom backup holds` \
+         shows when each hold expires, or which finding to clear"
     )]
     HoldStands,
 }
@@ -639,7 +660,7 @@ words! {
         /// Proofs of a point.
         Proofs = 9, "list of source statuses", "list each source once, with a name of 1 to 32 lower-case letters, digits and hyphens, and a reason of at most 200 bytes", InvalidArgument;
         /// Holders of a bundle, or of several.
-        Holders = 10, "list of replicas", "list each node or bundle once, as either present or absent", InvalidArgument;
+        Holders = 10, "list of replicas", "list each coordinator or bundle once, as either present or absent", InvalidArgument;
         /// Kind of a finding.
         FindingKind = 11, "finding kind", "use 1 to 64 lower-case letters, digits and hyphens", InvalidArgument;
         /// Subject of a finding.
@@ -677,7 +698,7 @@ words! {
         /// Agents that a token may enrol.
         EnrolCount = 51, "number of agents for the token", "use 1 to 10000, or 1 if the token is for a named cluster or user", InvalidArgument;
         /// How long acts wait that need a second admin.
-        ActDelay = 52, "delay for pending changes", "use a value between the current delay and 92 days, or request a shorter delay, which must be at least one day if the fleet enforces that minimum", InvalidArgument;
+        ActDelay = 52, "delay for pending changes", "use at most 92 days, and at least one day if `pending delay --floor` is set; a shorter delay than the current one must be requested as a pending change", InvalidArgument;
         /// When a hold ends.
         HoldUntil = 110, "hold expiry", "use a time within the next ten years", InvalidArgument;
         /// The version number of an agent.
@@ -700,7 +721,7 @@ words! {
         /// Sessions.
         Sessions = 3, "the number of client sessions", "reuse sessions, or wait until some expire", ResourceExhausted;
         /// Config bundles that a point needs.
-        ConfigBundles = 4, "the number of config bundles in the backup", "repack with a full manifest", TooLarge;
+        ConfigBundles = 4, "the number of config bundles in the backup", "take a full backup with `strongroom backup now --full`", TooLarge;
         /// Bundles added by a commit.
         Added = 5, "the number of bundles the commit adds", "use fewer, larger bundles", TooLarge;
         /// Bundles dropped by a commit.
@@ -716,13 +737,13 @@ words! {
         /// Leases or sessions in an expiry.
         Expired = 11, "the number of IDs in one expiry command", "send several commands", TooLarge;
         /// Findings of one scope.
-        Findings = 12, "the number of findings in one scope", "clear some first", LimitReached;
+        Findings = 12, "the number of findings for one cluster, one coordinator or the fleet", "clear some first", LimitReached;
         /// Nodes of the fleet.
         Nodes = 13, "the number of coordinators", "remove one first", LimitReached;
         /// Coordinators that a restored snapshot names.
         RestoreNodes = 22, "the number of coordinators in the snapshot", "check that the snapshot is valid", TooLarge;
         /// Voters.
-        Voters = 14, "the number of voters", "more voters slow down every write and add little safety", LimitReached;
+        Voters = 14, "the number of voters", "remove a coordinator first; more voters slow down every write and add little safety", LimitReached;
         /// Objects of one upload.
         Objects = 23, "the number of objects in the upload", "start a new upload", TooLarge;
         /// Bytes of the bundles that a commit carries.
@@ -774,15 +795,15 @@ words! {
         /// Anybody could offer a key.
         NotSignedByFormer = 2, "the new recovery key is not signed by the current one", "rotate with the shares of the fleet's current recovery key", BadSignature;
         /// Somebody reads one of the points.
-        WrapsInUse = 3, "a restore or an export is reading a backup that uses these wrapped keys", "try again when it has finished", Busy;
+        WrapsInUse = 3, "cannot re-encrypt these keys while a restore or an export is reading a backup that uses them", "try again when it has finished", Busy;
         /// No such key bundle.
         WrapsUnknown = 4, "no backup of the cluster uses this key bundle", "list the remaining key bundles again", InvalidArgument;
         /// Not everything is renewed.
         WrapsLeft = 5, "some key bundles are still encrypted with the previous recovery key", "re-encrypt them first; `strongroom key status` shows the affected clusters", Conflict;
         /// Another lineage was begun meanwhile.
-        LineageNotNext = 6, "the key lineage is out of sequence", "open a new session to get the cluster's current lineage", StaleHead;
+        LineageNotNext = 6, "the cluster's keys were replaced after this request was prepared", "open a new session to get the cluster's current lineage", StaleHead;
         /// The agent does not hold the key.
-        LineageNotSigned = 7, "the lineage is not signed by its key", "sign it with the key that it names", BadSignature;
+        LineageNotSigned = 7, "the request to start a new key lineage has an invalid signature", "sign it with the new signing key", BadSignature;
         /// Not the key that waits.
         OtherSigningKey = 8, "the cluster's signing key does not match the given key", "compare the fingerprint with the output of `strongroom agent keys`", WrongKey;
         /// Of another recovery key.
@@ -792,7 +813,7 @@ words! {
         /// One at a time.
         AuthorityOverlaps = 110, "the previous CA is still trusted", "finish that rotation first; `strongroom fleet authority status` shows who still depends on it", Conflict;
         /// They would not reach each other.
-        CoordinatorsLeft = 111, "a coordinator has no certificate from the new CA yet", "wait until it has one, or remove the node if it is permanently down", Conflict;
+        CoordinatorsLeft = 111, "a coordinator has no certificate from the new CA yet", "wait until it has one, or remove the coordinator if it is permanently down", Conflict;
         /// They would be let in no more.
         PartiesLeft = 112, "some agents or users have no certificate from the new CA yet", "check `strongroom fleet authority status`; any that have not migrated will need a new token", Conflict;
     }

@@ -459,8 +459,9 @@ impl RaftNode {
         Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "node {} supports feature levels up to {max}, but this command requires level \
-                 {needed}; upgrade the node, or remove upgrade.level_max from its config",
+                "coordinator {} is too old for this operation (it supports feature levels up to \
+                 {max}, and level {needed} is required); upgrade it, or remove upgrade.level_max \
+                 from its config",
                 self.this
             ),
         ))
@@ -492,7 +493,8 @@ impl RaftNode {
                 None => ApiError::new(
                     Code::Unavailable,
                     format!(
-                        "this requires feature level {needed}, which is being activated; try again"
+                        "the coordinators are still enabling the features that this operation \
+                         needs (feature level {needed}); try again"
                     ),
                 ),
             }),

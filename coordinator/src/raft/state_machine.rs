@@ -102,8 +102,9 @@ fn require_level(needed: Level, level_max: Level) -> io::Result<()> {
     Err(io::Error::new(
         io::ErrorKind::InvalidData,
         format!(
-            "the log or state requires feature level {needed}, but this coordinator supports up \
-             to {level_max}; upgrade strongroom, or remove upgrade.level_max from the config"
+            "this coordinator is too old for the fleet's data (the data requires feature level \
+             {needed}, and this coordinator supports up to {level_max}); upgrade strongroom, or \
+             remove upgrade.level_max from the config"
         ),
     ))
 }

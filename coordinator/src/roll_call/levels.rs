@@ -47,8 +47,9 @@ impl Levels {
             return Err(ApiError::new(
                 Code::UnsupportedVersion,
                 format!(
-                    "node {peer} supports feature levels up to {}, but level {needed} is \
-                     required; upgrade it, or remove upgrade.level_max from its config",
+                    "coordinator {peer} is too old for this fleet (it supports feature levels up \
+                     to {}, and level {needed} is required); upgrade it, or remove \
+                     upgrade.level_max from its config",
                     theirs.max
                 ),
             ));
@@ -57,8 +58,9 @@ impl Levels {
             return Err(ApiError::new(
                 Code::UnsupportedVersion,
                 format!(
-                    "node {peer} requires at least feature level {}, but this coordinator \
-                     supports up to {}; upgrade this coordinator",
+                    "this coordinator is too old to work with coordinator {peer} (which requires \
+                     at least feature level {}, while this one supports up to {}); upgrade this \
+                     coordinator",
                     theirs.min, self.max
                 ),
             ));
@@ -82,8 +84,8 @@ impl Levels {
         Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
-                "this coordinator cannot participate: the fleet is at feature level {active}, but \
-                 it supports only up to {}; {why}",
+                "this coordinator is too old for the fleet (the fleet is at feature level \
+                 {active}, and this coordinator supports only up to {}); {why}",
                 self.max
             ),
         ))
@@ -133,17 +135,19 @@ impl HeldBack {
             Self::NotHeard(node) => ApiError::new(
                 Code::Unavailable,
                 format!(
-                    "this requires feature level {needed}, but the fleet stays at level {active} \
-                     until every coordinator reports support for it, and node {node} has not \
-                     responded; try again when it does, or remove the node"
+                    "this operation is unavailable until every coordinator confirms that it has \
+                     been upgraded, and coordinator {node} has not responded (the operation \
+                     requires feature level {needed}; the fleet is at level {active}). Bring that \
+                     coordinator back online or remove it, then try again"
                 ),
             ),
             Self::Older { node, max, version } => ApiError::new(
                 Code::LevelTooLow,
                 format!(
-                    "this requires feature level {needed}, but the fleet is at level {active} \
-                     because node {node} runs strongroom {version}, which supports up to level \
-                     {max}; upgrade it, or remove upgrade.level_max from its config"
+                    "coordinator {node} is too old for this operation: it runs strongroom \
+                     {version} and supports feature levels up to {max} (the operation requires \
+                     feature level {needed}; the fleet is at level {active}). Upgrade that \
+                     coordinator, or remove upgrade.level_max from its config"
                 ),
             ),
         }
@@ -216,7 +220,7 @@ mod tests {
                 Some(word) => {
                     let error = checked.unwrap_err();
                     assert_eq!(error.code(), Code::UnsupportedVersion);
-                    assert!(error.message().contains("node 7"), "{error}");
+                    assert!(error.message().contains("coordinator 7"), "{error}");
                     assert!(error.message().contains(word), "{error}");
                 }
             }

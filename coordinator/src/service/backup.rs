@@ -60,7 +60,10 @@ async fn known_lease(
 pub(crate) fn lease_gone(lease: LeaseId) -> ApiError {
     ApiError::new(
         Code::LeaseGone,
-        format!("upload lease {} has expired or does not exist; start a new upload", lease.short()),
+        format!(
+            "the upload has expired or does not exist (lease {}); start a new upload",
+            lease.short()
+        ),
     )
 }
 

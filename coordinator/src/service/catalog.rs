@@ -202,7 +202,8 @@ impl CatalogService {
             ApiError::new(
                 Code::LeaseGone,
                 format!(
-                    "read lease {} has expired or does not exist; request a new lease",
+                    "the read lease that protects this backup from pruning has expired or does \
+                     not exist (lease {}); request a new lease",
                     lease.short()
                 ),
             )

@@ -204,7 +204,7 @@ impl Shared {
             };
             return Err(ApiError::new(
                 Code::AlreadyExists,
-                format!("the {taken} already belongs to node {node} ({})", member.name),
+                format!("the {taken} already belongs to coordinator {node} ({})", member.name),
             ));
         }
         if self.authority.as_ref().is_some_and(|authority| authority.is_owed(&view.state)) {

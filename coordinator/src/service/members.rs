@@ -54,7 +54,7 @@ impl Shared {
         {
             return Err(ApiError::new(
                 Code::AlreadyExists,
-                format!("the name {} already belongs to node {node}", message.name),
+                format!("the name {} already belongs to coordinator {node}", message.name),
             ));
         }
         let command = Command::AddNode(AddNode { name: message.name, address: message.address });
@@ -112,7 +112,7 @@ impl Shared {
         if let Some((other, _)) = other {
             return Err(ApiError::new(
                 Code::AlreadyExists,
-                format!("the address {} already belongs to node {other}", message.address),
+                format!("the address {} already belongs to coordinator {other}", message.address),
             ));
         }
         let name = known.get(&node).map(|member| member.name.clone()).unwrap_or_default();

@@ -41,7 +41,9 @@ impl PeerService {
         if self.0.raft.local().state.was_removed(node) {
             return Err(ApiError::new(
                 Code::PermissionDenied,
-                format!("node {node} was removed from the fleet; add it as a new node"),
+                format!(
+                    "coordinator {node} was removed from the fleet; add it as a new coordinator"
+                ),
             ));
         }
         let active = self.0.raft.local().state.level();

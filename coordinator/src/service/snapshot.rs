@@ -221,8 +221,8 @@ impl Shared {
         let finding = Topic::of_fleet(&STATE_LARGE);
         let due = is_large(bytes).then(|| {
             finding.raise(format!(
-                "the coordinators' state is {}; above {}, snapshots are no longer saved because \
-                 they could not be restored",
+                "the coordinators' state has grown to {}; coordinator snapshots cannot be \
+                 saved once it exceeds {}",
                 ByteCount::new(bytes),
                 ByteCount::new(limits::RESTORE_BYTES_MAX)
             ))

@@ -69,8 +69,9 @@ proto_types::finding_kinds! {
     /// Four NeuVector exports in a row took 20 seconds or more. They may be incomplete: NeuVector
     /// waits 20 seconds for locked data, then leaves it out.
     SLOW = "source-neuvector-slow", Warning, ByItself,
-        "run another backup. If exports always take this long, set slow_seconds to the duration \
-         of the fastest export plus 20";
+        "run another backup. If your exports are always this slow, raise this source's \
+         slow_seconds in agent.toml to 20 more than your fastest export takes: for example, to 45 \
+         if it takes 25 seconds";
     /// The agent has no NeuVector API key that is in the export and has permission to import. An
     /// import replaces all users and API keys, so a failed import could not be retried, and a
     /// partial restore would need credentials from outside the backup.

@@ -13,9 +13,10 @@ pub(crate) fn gap<'a>(
     let needed = u32::from(PROTECTION_LEVEL.get());
     if level < needed {
         return Some(format!(
-            "the coordinators are at feature level {level}, and safe pruning needs level \
-             {needed}: upgraded coordinators prune nothing, and older ones prune without verifying the \
-             backups that they keep. Upgrade all coordinators"
+            "some coordinators are too old to prune safely (the fleet is at feature level \
+             {level}, and safe pruning needs level {needed}). While an upgraded coordinator is \
+             the leader, nothing is pruned; an older leader prunes without verifying the backups \
+             that it keeps. Upgrade all coordinators"
         ));
     }
     let is_outdated = |cluster: &&v1::Cluster| {

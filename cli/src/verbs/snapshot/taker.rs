@@ -71,8 +71,8 @@ pub(super) async fn require(
             return Err(CliError::new(
                 Code::UnsupportedVersion,
                 format!(
-                    "the snapshot requires feature level {needed}, but the coordinators are at \
-                     level {}",
+                    "the coordinators are too old to restore this snapshot (it requires feature \
+                     level {needed}, and they are at level {})",
                     status.level
                 ),
             )
