@@ -91,6 +91,19 @@ pub fn age(then: LogTime, now: LogTime) -> String {
     }
 }
 
+/// Formats a duration to the second, in a form that [`length_ms`] accepts: `30min`, `1d12h`.
+#[must_use]
+pub fn duration(millis: u64) -> String {
+    let (mut text, mut left) = (String::new(), millis / 1000);
+    for (unit, seconds) in [("d", 86_400), ("h", 3600), ("min", 60), ("s", 1)] {
+        if left >= seconds {
+            text.push_str(&format!("{}{unit}", left / seconds));
+            left %= seconds;
+        }
+    }
+    if text.is_empty() { "0s".to_owned() } else { text }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -150,5 +163,13 @@ mod tests {
         {
             assert_eq!(age(LogTime::ZERO, LogTime::from_millis(seconds * 1000)), text);
         }
+    }
+
+    #[test]
+    fn durations_print_as_they_are_parsed() {
+        for text in ["45s", "30min", "1h30min", "1d12h", "3d"] {
+            assert_eq!(duration(length_ms(text).unwrap()), text);
+        }
+        assert_eq!(duration(0), "0s");
     }
 }

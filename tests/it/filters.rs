@@ -63,6 +63,7 @@ async fn filters_printed_by_history_work_in_every_shell() {
         "backup",
         "history",
         "*",
+        "--output=wide",
         "--cluster",
         &agent.cluster,
         "--kek",

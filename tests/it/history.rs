@@ -47,6 +47,10 @@ async fn history_leads_back_to_what_is_gone() {
     let kek = agent.kek();
     let kek = kek.to_str().expect("UTF-8");
     let ask = ["backup", "history", "menu[1].txt", "--cluster", &agent.cluster, "--kek", kek];
+    let (given, to) = (point(gone), out.to_str().expect("UTF-8"));
+    let by_id = ["restore", &given, "--include", "menu*", "--to", to, "--kek", kek];
+    let how = format!("pass {} instead of {given}", point(stew));
+    agent.cli.run(&by_id).await.assert_refused("a positional ID", Code::NothingMatches, &[&how]);
     let history = agent.cli.json(&ask).await;
     let state = |change: &str, first, last| (change.to_owned(), point(first), point(last));
     assert_eq!(

@@ -98,6 +98,15 @@ async fn lists_select_clusters_by_label_or_name() {
     let unknown = cli.run(&["cluster", "show", "quai"]).await;
     unknown.assert_refused("an unknown cluster", Code::ClusterNotFound, &["quai"]);
 
+    let in_tokyo = async |arguments: &[&str]| {
+        let mut command = cli.command_for_people(arguments);
+        command.env("TZ", "JST-9");
+        Cli::finish(command).await.success().stdout
+    };
+    let held = in_tokyo(&["backup", "hold", "quay@2", "--until", "2d"]).await;
+    let (_, until) = held.trim_end().split_once("until ").expect("a time");
+    assert!(in_tokyo(&["backup", "holds"]).await.contains(until), "not in local time: {held}");
+
     let listed = table(&cli, &["cluster", "list"]).await;
     let names: Vec<&str> = listed.lines().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(names, ["NAME", "harbour", "pier", "quay"]);
@@ -119,6 +128,8 @@ async fn lists_verify_all_continues_after_failures() {
     let results =
         |summary: Value| ["intact", "damaged", "unchecked"].map(|key| summary[key].clone());
 
+    let _revoked_without_backups = RawCluster::register(&fleet, "wharf").await;
+    cli.json(&["cluster", "revoke", "wharf"]).await;
     let keyless = cli.json(&["backup", "verify", "--all"]).await;
     assert_eq!(keyless["decrypted"], false);
     assert_eq!(results(keyless), [2, 0, 0]);

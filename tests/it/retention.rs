@@ -161,6 +161,9 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     }
     let kek = agent.kek();
     let history = ["backup", "history", "large", "--cluster", "harbour", "--kek", text(&kek)];
+    let narrow = Cli::finish(agent.cli.command_for_people(&history)).await.success().stdout;
+    assert!(narrow.contains("-o wide") && !narrow.contains("strongroom restore"), "{narrow}");
+    let history = [&history[..], &["-o", "wide"]].concat();
     let told = Cli::finish(agent.cli.command_for_people(&history)).await.success().stdout;
     assert!(told.contains("between") && told.contains("or earlier"), "times across gaps: {told}");
     assert_eq!(told.matches("strongroom restore --point").count(), 3, "{told}");

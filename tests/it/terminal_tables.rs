@@ -20,7 +20,7 @@ const COMMANDS: &[&str] = &[
     "audit list -o wide",
     "backup diff harbour@1 harbour@3 --kek DIR/harbour/state/kek.key",
     "backup history menu --cluster harbour --kek DIR/harbour/state/kek.key",
-    "backup history menu --brief --cluster harbour --kek DIR/harbour/state/kek.key",
+    "backup history menu --brief -o wide --cluster harbour --kek DIR/harbour/state/kek.key",
     "backup holds",
     "backup list --cluster harbour",
     "backup list harbour -o wide",

@@ -49,7 +49,7 @@ pub enum Verb {
     Show(inspect::ShowArgs),
     /// Compare two backups, of one cluster or of two
     Diff(diff::DiffArgs),
-    /// Show every version of an object or file, and the command that restores it
+    /// Show every version of an object or file; -o wide adds the restore commands
     History(history::HistoryArgs),
     /// Check that backups are intact
     ///

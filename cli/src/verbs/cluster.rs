@@ -46,14 +46,26 @@ pub enum Verb {
     /// List agents that are waiting for approval
     Pending(enrol::PendingArgs),
     /// Approve a waiting agent (requires the admin role)
+    #[command(after_help = "Examples:
+  # Approve a waiting agent
+  strongroom cluster approve edge-7")]
     Approve(enrol::DecideArgs),
     /// Reject a waiting agent until its token expires (requires the admin role)
+    #[command(after_help = "Examples:
+  # Reject a waiting agent
+  strongroom cluster reject edge-8")]
     Reject(enrol::DecideArgs),
     /// Revoke the credentials of a cluster's agents, including open connections (requires the admin role)
+    #[command(after_help = "Examples:
+  # Revoke the certificates of a cluster's agents, and keep its backups
+  strongroom cluster revoke harbour")]
     Revoke(enrol::RevokeArgs),
     /// Request the deletion of a cluster with all its backups and keys (requires the admin role)
     ///
     /// The deletion needs a second admin's approval, and takes effect after a delay.
+    #[command(after_help = "Examples:
+  # Request the deletion of a cluster, its backups and its keys
+  strongroom cluster delete harbour")]
     Delete(enrol::RevokeArgs),
     /// Check that a deleted cluster's keys are erased
     ///
@@ -64,10 +76,16 @@ pub enum Verb {
     /// Rotate the cluster key (KEK) at the next backup (requires the admin role)
     ///
     /// Existing data is not re-encrypted or uploaded again.
+    #[command(after_help = "Examples:
+  # Rotate the cluster key with the next backup
+  strongroom cluster rotate-kek harbour")]
     RotateKek(keys::RotateArgs),
     /// Rotate the data key that encrypts new data (requires the admin role)
     ///
     /// Existing data is not re-encrypted or uploaded again.
+    #[command(after_help = "Examples:
+  # Encrypt new data with a new data key
+  strongroom cluster rotate-dek harbour")]
     RotateDek(keys::RotateArgs),
     /// Approve a cluster's new signing key after the old one was lost (requires the admin role)
     ApproveLineage(keys::ApproveArgs),

@@ -213,8 +213,8 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
                 crate::views::local(act.due.as_deref().unwrap_or("-"), context.now.time_zone()),
             ]);
         }
-        let hours = view.delay_ms / 3_600_000;
-        let floor = if view.floor { " (minimum 24 h)" } else { "" };
+        let delay = when::duration(view.delay_ms);
+        let floor = if view.floor { " (minimum 1d)" } else { "" };
         let frozen =
             if view.frozen { "; log time is frozen, so no change takes effect" } else { "" };
         let listed =
@@ -233,7 +233,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
             )
         });
         let more: String = more.collect();
-        format!("{listed}{more}Approved changes take effect after {hours} h{floor}{frozen}\n")
+        format!("{listed}{more}Approved changes take effect after {delay}{floor}{frozen}\n")
     })
 }
 
@@ -282,10 +282,11 @@ async fn decide(arguments: &DecideArgs, approve: bool, context: &Context) -> Res
     let diff = view.diff.as_ref().map(|diff| diff.describe(context.now.time_zone()) + "\n");
     context.screen.show(&view, |view| match &view.due {
         Some(due) => format!(
-            "{}approved     change {}, takes effect at {due}\n\
+            "{}approved     change {}, takes effect at {}\n\
              To cancel it before then, run `strongroom pending cancel {}`.\n",
             diff.unwrap_or_default(),
             view.act,
+            views::local(due, context.now.time_zone()),
             view.act
         ),
         None => format!("canceled     change {}\n", view.act),
@@ -322,6 +323,6 @@ async fn delay(arguments: &DelayArgs, context: &Context) -> Result<()> {
         "floor": arguments.floor || now.floor,
     });
     context.screen.show(&view, |_| {
-        format!("Approved changes now take effect after {} h\n", arguments.time / 3_600_000)
+        format!("Approved changes now take effect after {}\n", when::duration(arguments.time))
     })
 }

@@ -127,6 +127,16 @@ impl RestoreArgs {
             || self.to.is_none() && self.operands.iter().any(|it| operands::is_object(it))
     }
 
+    /// Tells the user how to change this command line to restore the backup `id`. `--point`
+    /// conflicts with a positional backup ID and with `--at`.
+    pub(crate) fn how_to_select(&self, id: &str) -> String {
+        match self.operands.first().filter(|it| !operands::is_object(it) && it.contains('@')) {
+            Some(given) => format!("pass {id} instead of {given}"),
+            None if self.at.is_some() => format!("pass --point {id} instead of --at"),
+            None => format!("pass --point {id}"),
+        }
+    }
+
     /// What is asked of every target.
     fn request(&self) -> Result<Request> {
         let choice = Choice {
@@ -260,7 +270,7 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     store.end().await;
     match done {
         Err(error) if arguments.from.is_none() => {
-            Err(absent::explain(error, store.point(), context).await)
+            Err(absent::explain(error, store.point(), &arguments, context).await)
         }
         done => done,
     }
@@ -313,7 +323,7 @@ impl Way<'_> {
             Some(_) => None,
             None => Before::of(opened, plan.sources(), context).await,
         };
-        let advice = before.as_ref().map(|before| before.advice(context));
+        let advice = before.as_ref().map(|before| before.advice(arguments, context));
         if !screen.is_json() {
             let notes = advice.iter().cloned().chain(trust.summary());
             let notes: String = notes.map(|note| format!("  {note}\n")).collect();
@@ -350,8 +360,8 @@ impl Way<'_> {
         if looks_only {
             return Ok(Ending::Done);
         }
-        if let Some(why) =
-            verdict::nothing(opened, &plan).or_else(|| held::empty_error(opened, plan.sources()))
+        if let Some(why) = verdict::nothing(opened, &plan, arguments)
+            .or_else(|| held::empty_error(opened, plan.sources()))
         {
             return Ok(Ending::Nothing(why));
         }

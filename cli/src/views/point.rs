@@ -286,7 +286,7 @@ impl PointView {
             ("items", self.items.to_string()),
             ("size", size(self.logical_bytes)),
             ("added", format!("{} (encrypted)", size(self.added_bytes))),
-            ("status", self.status().to_owned()),
+            ("status", self.condition().to_owned()),
         ];
         if is_wide() {
             facts.push(("epoch", self.epoch.to_string()));
@@ -388,7 +388,7 @@ pub fn point_rows(points: &[PointView], zone: &TimeZone, now: LogTime) -> String
             point.items.to_string(),
             size(point.logical_bytes),
             size(point.added_bytes),
-            point.status().to_owned(),
+            point.condition().to_owned(),
         ]);
     }
     rows.render()
@@ -443,5 +443,16 @@ mod tests {
         assert!(text.contains("\nwarning     taken 60min before it was committed"), "{text}");
         let safety = PointView { safety_file: true, ..PointView::from(&point(60 * MINUTE_MS)) };
         assert!(!safety.describe(&TimeZone::UTC).contains("\nwarning "));
+    }
+
+    #[test]
+    fn backup_without_content_is_listed_as_empty() {
+        for (items, status) in [(0, "empty"), (1, "complete")] {
+            let point = v1::Point { items, logical_bytes: items, ..v1::Point::default() };
+            let view = PointView::from(&point);
+            assert!(view.proved, "JSON does not distinguish them");
+            let table = point_rows(&[view], &TimeZone::UTC, LogTime::ZERO);
+            assert!(table.trim_end().ends_with(status), "{table}");
+        }
     }
 }

@@ -73,6 +73,16 @@ fn every_command_has_examples_that_parse() {
 }
 
 #[test]
+fn commands_do_not_share_their_examples() {
+    let root = root();
+    let mut owners = std::collections::BTreeMap::new();
+    for command in descendants(&root).into_iter().filter(|command| !command.has_subcommands()) {
+        let other = owners.insert(examples(command), full_name(command));
+        assert_eq!(other, None, "{} has the same examples", full_name(command));
+    }
+}
+
+#[test]
 fn command_reference_matches_the_help() {
     check_generated_page("docs/reference/commands.md", &page());
 }

@@ -65,6 +65,8 @@ fn usage_errors_end_with_2_and_one_sentence() {
         (&["cluster", "register", "UPPER", "--signing-key", "x"], "is not a cluster name"),
         (&["cluster", "register", "a", "--signing-key", "x", "--label", "k"], "is not a label"),
         (&["restore", "--to", "x", "--kek", "k"], "no backup is selected"),
+        (&["backup", "verify"], "no backup is selected"),
+        (&["backup", "show"], "no backup is selected"),
         (&["finding", "clear"], "the following required arguments were not provided: --kind"),
         (&["finding", "clear", "--kind", "a", "--cluster", "b", "--node", "1"], "cannot be used"),
         (&["dev", "--once"], "the following required arguments were not provided"),

@@ -8,10 +8,10 @@ proto_types::finding_kinds! {
     /// the next controller restart.
     SECRET_REPLACED = "source-neuvector-secret-replaced", Critical, ByPerson,
         "restore the previous Secret before any controller starts and before anyone saves a \
-         setting. `strongroom backup history store-secret.json --cluster NAME --kek kek.key` \
-         prints a command to restore each version; apply the version from before this finding \
-         with `kubectl replace -f`. Afterward, or if NeuVector was reinstalled, run `strongroom \
-         finding clear`";
+         setting. `strongroom backup history store-secret.json --cluster NAME --kek kek.key -o \
+         wide` prints a command to restore each version; apply the version from before this \
+         finding with `kubectl replace -f`. Afterward, or if NeuVector was reinstalled, run \
+         `strongroom finding clear`";
     /// NeuVector's store Secret was deleted. The latest backup contains the copy from the previous
     /// backup. A controller creates a new Secret within seconds, which cannot decrypt existing
     /// fields.

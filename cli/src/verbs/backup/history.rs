@@ -24,7 +24,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::{CliError, Result};
-use crate::output::{Rows, count, quoted};
+use crate::output::{Rows, count, is_wide, quoted};
 use crate::verbs::opening::{KeyArgs, PointKey, in_file};
 use crate::verbs::past::{
     Fleet, ItemArgs, LIST_ITEMS, LineArgs, ObjectSelection, ObjectSelectorArgs, beneath, gaps_note,
@@ -36,8 +36,8 @@ use crate::when;
 /// Arguments of `backup history`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  # List every version of a Secret
-  strongroom backup history secret/db -n shop --cluster harbour --kek kek.key
+  # List every version of a Secret, with the commands that restore them
+  strongroom backup history secret/db -n shop --cluster harbour --kek kek.key -o wide
   # List the changes to the ConfigMaps of one application
   strongroom backup history cm -l app=web --cluster harbour --kek kek.key
   # Search export files for a file
@@ -469,7 +469,8 @@ impl HistoryView {
                 text.push_str(&format!(" ({})", plain(&item.source)));
             }
             text.push('\n');
-            let mut rows = Rows::new(&["SINCE", "CHANGE", "BACKUPS", "SIZE", "RESTORE COMMAND"]);
+            let mut rows = Rows::new(&["SINCE", "CHANGE", "BACKUPS", "SIZE", "RESTORE COMMAND"])
+                .wide_only(&["RESTORE COMMAND"]);
             for state in &item.states {
                 let what = match state.change {
                     Change::Added if state.or_earlier && state.after.is_none() => "present",
@@ -504,6 +505,10 @@ impl HistoryView {
         }
         for unread in &self.unread {
             text.push_str(&format!("could not read {}: {}\n", unread.point, plain(&unread.reason)));
+        }
+        let mut states = self.items.iter().flat_map(|item| &item.states);
+        if !is_wide() && states.any(|state| state.command.is_some()) {
+            text.push_str("Add -o wide to show the command that restores each version\n");
         }
         text
     }

@@ -84,7 +84,8 @@ pub(super) async fn hold(arguments: &HoldArgs, context: &Context) -> Result<()> 
         finding: None,
     };
     context.screen.show(&view, |view| {
-        format!("held         {}: it cannot be deleted until {}\n", view.point, view.until)
+        let until = views::local(&view.until, context.now.time_zone());
+        format!("held         {}: it cannot be deleted until {until}\n", view.point)
     })
 }
 

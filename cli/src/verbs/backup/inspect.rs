@@ -38,7 +38,7 @@ pub struct WhichArgs {
 
 /// Arguments of `backup show`.
 #[derive(Debug, Args)]
-#[command(group(clap::ArgGroup::new("which").required(true)))]
+#[command(group(clap::ArgGroup::new("which")))]
 #[command(after_help = "Examples:
   # Show the newest backup of a cluster
   strongroom backup show harbour
@@ -62,6 +62,11 @@ impl WhichArgs {
         self.point.as_ref().or(self.cluster.as_ref())
     }
 
+    /// Fails unless a backup is selected. Call it before prompting for a key.
+    pub(super) fn require(&self) -> Result<()> {
+        if self.from.is_some() || self.backup().is_some() { Ok(()) } else { Err(none_selected()) }
+    }
+
     /// Finds it; of a damaged file what is whole, where `partial` says so.
     pub(super) async fn find(&self, context: &Context, partial: bool) -> Result<Found> {
         match (&self.from, self.backup()) {
@@ -69,9 +74,15 @@ impl WhichArgs {
             (None, Some(backup)) => {
                 in_fleet(context, &backup.cluster, backup.selector(), ReadPurpose::Drill).await
             }
-            (None, None) => Err(CliError::usage("pass a backup ID, a cluster name or --from FILE")),
+            (None, None) => Err(none_selected()),
         }
     }
+}
+
+fn none_selected() -> CliError {
+    CliError::usage("no backup is selected").with_remedy(
+        "pass a cluster name, a backup ID such as harbour@12, or --from FILE for an export",
+    )
 }
 
 #[derive(Serialize)]
@@ -85,6 +96,7 @@ struct ShowView {
 }
 
 pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> {
+    arguments.which.require()?;
     let labels = arguments.labels.parse()?;
     let key = arguments.key.read()?;
     if key.is_none() && !(arguments.items.is_empty() && labels.selects_all()) {

@@ -12,6 +12,7 @@ use crate::error::{CliError, Result};
 use crate::output::quoted;
 use crate::verbs::opening::PointKey;
 use crate::verbs::past::{Fleet, path_of};
+use crate::verbs::restore::RestoreArgs;
 use crate::when;
 
 /// Searches the points of the fleet with a higher number than `after`.
@@ -50,8 +51,8 @@ pub(crate) struct Lost<'a> {
     pub(crate) wanted: Wanted,
     /// The names that were asked for, as they were written.
     pub(crate) names: &'a [String],
-    /// Whether the point is an exported file's.
-    pub(crate) is_file: bool,
+    /// The command line of the restore.
+    pub(crate) arguments: &'a RestoreArgs,
     /// Whether labels were asked for, which are known only of what is opened.
     pub(crate) is_by_label: bool,
     /// The `--kind` values that name no kind in this backup.
@@ -84,7 +85,7 @@ impl Lost<'_> {
             let remedy = format!("to restore it, pass --include {}", quoted(&pattern(item, info)));
             return CliError::new(error.code(), words).with_remedy(remedy);
         }
-        if self.is_file {
+        if self.arguments.from.is_some() {
             return error.with_remedy(
                 "an export file contains one backup. To search all backups, run `strongroom backup history OBJECT`; \
                  to search several files, repeat --from",
@@ -136,17 +137,17 @@ impl Lost<'_> {
             number => format!(" (and {} more)", number - 1),
         };
         let words = format!(
-            "{}; {}{more}{} is in {cluster}@{}, committed {}: pass --point {cluster}@{}",
+            "{}; {}{more}{} is in {cluster}@{}, committed {}: {}",
             error.message(),
             plain(&path),
             if self.is_by_label { " (labels not checked)" } else { "" },
             seen.info.sequence,
             when::local(seen.info.committed_ms, context.now.time_zone()),
-            seen.info.sequence,
+            self.arguments.how_to_select(&format!("{cluster}@{}", seen.info.sequence)),
         );
         let remedy = format!(
             "to list its versions and the command that restores each, run \
-             `strongroom backup history {} --cluster {cluster}` with the same key",
+             `strongroom backup history {} --cluster {cluster} -o wide` with the same key",
             quoted(&path)
         );
         CliError::new(error.code(), words).with_remedy(remedy)

@@ -28,7 +28,6 @@ const CLUSTERS_AT_ONCE: usize = 4;
 /// Arguments of `backup verify`.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("which")))]
-#[command(group(ArgGroup::new("target").args(["point", "cluster", "from", "all", "selector"]).required(true).multiple(true)))]
 #[command(group(ArgGroup::new("many").args(["all", "selector"]).multiple(true).conflicts_with("which")))]
 #[command(after_help = "Examples:
   # Check the checksums and signatures of the newest backup of every cluster
@@ -101,8 +100,14 @@ struct SummaryView {
 
 pub(super) async fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
     let selector = arguments.selector.parse()?;
+    let is_many = arguments.all || !selector.is_empty();
+    if !is_many {
+        arguments.which.require().map_err(|error| {
+            error.and_remedy("to verify several clusters, pass --all or -l SELECTOR")
+        })?;
+    }
     let keys = arguments.keys.read_optional()?;
-    if arguments.all || !selector.is_empty() {
+    if is_many {
         let fleet = Fleet::connect(context)?;
         let clusters = selector.select(fleet.clusters().await?)?;
         return verify_clusters(&fleet, &clusters, &keys, context).await;
@@ -170,6 +175,15 @@ async fn verify_clusters(
             "nothing to verify: no clusters are enrolled",
         )
         .with_remedy("enroll one with `strongroom cluster enroll NAME`"));
+    }
+    // A revoked cluster without backups has nothing to verify, and never will.
+    let (skipped, clusters): (Vec<&v1::Cluster>, Vec<&v1::Cluster>) =
+        clusters.iter().partition(|cluster| cluster.revoked && cluster.head_sequence == 0);
+    if !skipped.is_empty() {
+        let names: Vec<String> = skipped.iter().map(|cluster| cluster.name.clone()).collect();
+        context
+            .screen
+            .note(&format!("skipping revoked clusters without backups: {}", first_names(&names)));
     }
     let bar = context.screen.count_bar().with_message("clusters");
     bar.set_length(clusters.len() as u64);

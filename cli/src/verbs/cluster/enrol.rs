@@ -58,12 +58,6 @@ pub struct EnrollArgs {
 
 /// Arguments of `cluster revoke` and `cluster delete`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  # Revoke the certificates of a cluster's agents, and keep its backups
-  strongroom cluster revoke harbour
-
-  # Request the deletion of a cluster, its backups and its keys
-  strongroom cluster delete harbour")]
 pub struct RevokeArgs {
     /// Name of the cluster
     pub name: String,
@@ -115,12 +109,6 @@ pub struct PendingArgs {
 
 /// Arguments of `cluster approve` and `cluster reject`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  # Approve a waiting agent
-  strongroom cluster approve edge-7
-
-  # Reject a waiting agent
-  strongroom cluster reject edge-8")]
 pub struct DecideArgs {
     /// Name or ID of the cluster, from `strongroom cluster pending`
     pub cluster: String,

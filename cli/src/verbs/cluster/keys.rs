@@ -17,12 +17,6 @@ use crate::operator;
 
 /// Arguments of `cluster rotate-kek` and `cluster rotate-dek`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  # Rotate the cluster key with the next backup
-  strongroom cluster rotate-kek harbour
-
-  # Encrypt new data with a new data key
-  strongroom cluster rotate-dek harbour")]
 pub struct RotateArgs {
     /// Name of the cluster
     pub name: String,

@@ -7,6 +7,7 @@ use agent::shown::plain;
 use proto::v1::{self, ProofState};
 use proto_types::{Code, LogTime};
 
+use super::RestoreArgs;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::count;
@@ -20,7 +21,12 @@ const POLLS: u32 = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Adds the cause and an alternative to the error of a restore that could not read a bundle.
-pub(super) async fn explain(error: CliError, failed: &PointInfo, context: &Context) -> CliError {
+pub(super) async fn explain(
+    error: CliError,
+    failed: &PointInfo,
+    arguments: &RestoreArgs,
+    context: &Context,
+) -> CliError {
     if error.code() != Code::BundleNotFound {
         return error;
     }
@@ -42,10 +48,11 @@ pub(super) async fn explain(error: CliError, failed: &PointInfo, context: &Conte
             let name = format!("{cluster}@{}", point.sequence);
             let committed = LogTime::from_millis(point.committed_ms);
             format!(
-                "the newest {}{} backup with all its bundles is {name}, committed {}: pass --point {name}",
+                "the newest {}{} backup with all its bundles is {name}, committed {}: {}",
                 if point.sequence < sequence { "earlier " } else { "" },
                 if is_complete(point) { "complete" } else { "incomplete" },
                 when::local(committed, context.now.time_zone()),
+                arguments.how_to_select(&name),
             )
         }
         None => format!(

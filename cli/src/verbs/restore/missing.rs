@@ -119,7 +119,7 @@ pub(super) async fn explained(error: CliError, way: &Way<'_>, opened: &OpenedPoi
         key,
         wanted: Arc::new(wanted),
         names: &arguments.include,
-        is_file: arguments.from.is_some(),
+        arguments,
         is_by_label,
         unknown_kinds: request
             .choice

@@ -230,7 +230,7 @@ impl ObjectSearch {
             key,
             wanted: Arc::new(move |item: &Item| self.matches(item)),
             names: &[],
-            is_file: arguments.from.is_some(),
+            arguments,
             is_by_label: false,
             unknown_kinds: Vec::new(),
         };

@@ -29,7 +29,7 @@ pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<F
     match found {
         Err(error) if at.is_some() && error.code() == Code::PointNotFound => {
             let error = no_point(error, &cluster, at.as_ref());
-            Err(match first_point(&cluster, context).await {
+            Err(match first_point(&cluster, arguments, context).await {
                 Some(first) => error.with_remedy(first),
                 None => error,
             })
@@ -39,16 +39,13 @@ pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<F
 }
 
 /// Where a cluster's points begin, for who asked for one before.
-async fn first_point(cluster: &str, context: &Context) -> Option<String> {
+async fn first_point(cluster: &str, arguments: &RestoreArgs, context: &Context) -> Option<String> {
     let (_, client) = crate::operator::connect(context).ok()?;
     let first =
         crate::verbs::backup::points(&client, cluster, false, u64::MAX).await.ok()?.pop()?;
     let committed = when::local(LogTime::from_millis(first.committed_ms), &TimeZone::system());
-    Some(format!(
-        "the oldest backup was committed at {committed}: pass --point {}@{}",
-        plain(cluster),
-        first.sequence
-    ))
+    let hint = arguments.how_to_select(&format!("{}@{}", plain(cluster), first.sequence));
+    Some(format!("the oldest backup was committed at {committed}: {hint}"))
 }
 
 /// Which point of which cluster.

@@ -10,6 +10,7 @@ use proto::v1::{self, ProofState};
 use proto_types::LogTime;
 use serde::Serialize;
 
+use super::RestoreArgs;
 use super::point::not_proved;
 use crate::context::Context;
 use crate::error::Result;
@@ -54,15 +55,15 @@ impl Before {
     }
 
     /// For people.
-    pub(super) fn advice(&self, context: &Context) -> String {
+    pub(super) fn advice(&self, arguments: &RestoreArgs, context: &Context) -> String {
         let Self::Proved(Proved { point, committed_ms, .. }) = self else {
             return "no earlier backup is complete either".to_owned();
         };
         let (point, committed) =
             (plain(point), when::local(*committed_ms, context.now.time_zone()));
         format!(
-            "the newest earlier complete backup is {point}, committed {committed}: to restore it, pass \
-             --point {point}"
+            "the newest earlier complete backup is {point}, committed {committed}: to restore it, {}",
+            arguments.how_to_select(&point)
         )
     }
 }

@@ -7,13 +7,18 @@ use agent::restore::{LeftOut, Outcome, Part, Plan, Planned, Report};
 use agent::shown::plain;
 use proto_types::Code;
 
+use super::RestoreArgs;
 use super::point::{not_proved, status_word};
 use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::views::restore::Told;
 
 /// Why nothing came back at one of the targets, where all that was asked for was left out there.
-pub(super) fn nothing(opened: &OpenedPoint, plan: &Plan<'_>) -> Option<CliError> {
+pub(super) fn nothing(
+    opened: &OpenedPoint,
+    plan: &Plan<'_>,
+    arguments: &RestoreArgs,
+) -> Option<CliError> {
     let (example, left_out) = plan.parts().find_map(all_left_out)?;
     let (path, reason) = (plain(&String::from_utf8_lossy(example.path)), plain(example.reason));
     let words = format!(
@@ -26,7 +31,8 @@ pub(super) fn nothing(opened: &OpenedPoint, plan: &Plan<'_>) -> Option<CliError>
     }
     let earlier = format!("{}@{}", plain(&opened.info().cluster_name), sequence - 1);
     Some(error.with_remedy(format!(
-        "restore an earlier backup, such as --point {earlier}, if it has not been pruned"
+        "restore an earlier backup: for example, {} if that backup has not been pruned",
+        arguments.how_to_select(&earlier)
     )))
 }
 
