@@ -48,9 +48,8 @@ pub fn create(path: &Path, content: &[u8]) -> Result<()> {
         let _ = std::fs::remove_file(path);
         CliError::io("write", path, &error)
     })?;
-    let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) else {
-        return Ok(());
-    };
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new("."));
     std::fs::File::open(parent)
         .and_then(|directory| directory.sync_all())
         .map_err(|error| CliError::io("write", parent, &error))
