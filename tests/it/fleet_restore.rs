@@ -285,7 +285,19 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
     before.lose_everything_again().await;
     let bundles = kept.join("2/bundles");
     let mut arguments = before.restore(&key).to_vec();
-    arguments.extend(["--bundles-from", text(&bundles)]);
+    // Damaged copies before and after the intact ones do not hide them.
+    let damaged = before.fleet.scratch("damaged");
+    for entry in walkdir::WalkDir::new(&bundles) {
+        let entry = entry.expect("a readable directory");
+        if entry.file_type().is_file() {
+            let bytes = std::fs::read(entry.path()).expect("a readable bundle");
+            let inverted: Vec<u8> = bytes.iter().map(|byte| !byte).collect();
+            std::fs::write(damaged.join(entry.file_name()), inverted).expect("a writable file");
+        }
+    }
+    for directory in [&damaged, &bundles, &damaged] {
+        arguments.extend(["--bundles-from", text(directory)]);
+    }
     let restored = before.agent.cli.json(&arguments).await;
     assert_eq!(restored["bundles_absent"], 0, "{restored}");
     let listed = before.agent.cli.json(&["backup", "list"]).await;

@@ -1,7 +1,7 @@
 //! `strongroom snapshot restore`: a good snapshot's bundles and state into an empty fleet. The file is
 //! checked whole before the fleet is asked for anything; what breaks on the way is gone on with.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -278,12 +278,12 @@ struct Restoring<'a> {
     /// The state, where not the one in the file is sent.
     renumbered: Option<Bytes>,
     catalog: CatalogView,
-    stock: BTreeMap<BundleId, (PathBuf, u64)>,
+    stock: Vec<(BundleId, PathBuf, u64)>,
     begin: v1::BeginRestoreRequest,
     begun: v1::BeginRestoreResponse,
     done: Arc<Mutex<Done>>,
     /// Files of the stock that turned out not to be what their names say.
-    bad: Mutex<BTreeSet<BundleId>>,
+    bad: Mutex<BTreeSet<PathBuf>>,
     bar: ProgressBar,
 }
 
@@ -422,8 +422,8 @@ impl Restoring<'_> {
         read?;
         sent?;
         let bad = self.bad.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        for (id, (path, bytes)) in &self.stock {
-            if self.done().bundles.contains(id) || bad.contains(id) {
+        for (id, path, bytes) in &self.stock {
+            if self.done().bundles.contains(id) || bad.contains(path) {
                 continue;
             }
             self.send_file(*id, path, *bytes).await?;
@@ -433,10 +433,10 @@ impl Restoring<'_> {
 
     async fn send_file(&self, id: BundleId, path: &Path, bytes: u64) -> Result<()> {
         let (pieces, receiver) = mpsc::channel(PIECES_MAX);
-        let path = path.to_owned();
-        let shown = agent::shown::path(&path).to_string();
+        let shown = agent::shown::path(path).to_string();
+        let source = path.to_owned();
         let reading = self.context.env.blocking("read a bundle", move || {
-            let mut file = File::open(&path)?;
+            let mut file = File::open(&source)?;
             pump(&mut file, &pieces)
         });
         let item = Item { entry: Entry::Bundle(id), bytes, pieces: receiver };
@@ -449,7 +449,7 @@ impl Restoring<'_> {
             // One copy among others: the next directory may have a better one.
             Err(error) if [Code::DigestMismatch, Code::Damaged].contains(&error.code()) => {
                 self.context.screen.warn(&format!("skipping damaged bundle {shown}: {error}"));
-                self.bad.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+                self.bad.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());
                 Ok(())
             }
             sent => sent,

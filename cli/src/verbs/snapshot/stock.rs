@@ -14,12 +14,12 @@ pub(super) async fn stock(
     directories: &[PathBuf],
     found: &Usable,
     context: &Context,
-) -> Result<BTreeMap<BundleId, (PathBuf, u64)>> {
+) -> Result<Vec<(BundleId, PathBuf, u64)>> {
     let needed: BTreeMap<BundleId, u64> =
         found.state.bundles().map(|(id, row)| (*id, row.facts.bytes)).collect();
     let directories = directories.to_vec();
     let walked = context.env.blocking("look for bundles", move || {
-        let mut stock = BTreeMap::new();
+        let mut stock = Vec::new();
         for directory in &directories {
             for entry in walkdir::WalkDir::new(directory) {
                 let entry = entry.map_err(|error| {
@@ -33,7 +33,7 @@ pub(super) async fn stock(
                     continue;
                 };
                 if entry.file_type().is_file() {
-                    stock.insert(id, (entry.into_path(), bytes));
+                    stock.push((id, entry.into_path(), bytes));
                 }
             }
         }
