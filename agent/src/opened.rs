@@ -423,7 +423,7 @@ impl OpenedPoint {
             let (fleet, cluster) = (self.info.fleet, self.info.cluster);
             let opened = self
                 .env
-                .blocking("open blobs", move || {
+                .blocking("decrypt blobs", move || {
                     let mut opener = BlobOpener::new(&keyring, fleet, cluster);
                     let open = |(blob, _): &(BlobRef, T)| {
                         opener.open(record_of(&bytes, shared.offset, blob), blob)

@@ -43,7 +43,7 @@ pub(crate) const fn beside_restic(
 pub(crate) fn find_restic() -> Result<Option<Restic>> {
     let restic = Restic::find()?;
     match &restic {
-        Some(restic) => crate::progress::say(&format!("beside {}", restic.version)),
+        Some(restic) => crate::progress::say(&format!("comparing with {}", restic.version)),
         None => crate::progress::say(&format!("restic is {}", restic::HOW)),
     }
     Ok(restic)

@@ -87,7 +87,7 @@ pub(crate) fn make_small_files(root: &Path, directories: usize) -> Result<()> {
     for directory in 0..directories {
         let path = root.join(format!("namespace-{directory:03}"));
         std::fs::create_dir_all(&path)
-            .with_context(|| format!("cannot make {}", path.display()))?;
+            .with_context(|| format!("cannot create {}", path.display()))?;
         for file in 0..FILES_PER_DIRECTORY {
             write_small(root, directory * FILES_PER_DIRECTORY + file, 0)?;
         }

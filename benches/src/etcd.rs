@@ -45,7 +45,7 @@ impl Etcd {
     /// Starts a cluster with its data in `directory` and waits until it has a leader.
     pub(crate) fn start(&self, directory: &Path) -> Result<Cluster> {
         std::fs::create_dir_all(directory)
-            .with_context(|| format!("cannot make {}", directory.display()))?;
+            .with_context(|| format!("cannot create {}", directory.display()))?;
         let ports = ports::free::<{ 2 * NODES }>()?;
         let mut cluster = Cluster {
             etcd: self.clone(),
@@ -103,7 +103,7 @@ impl Cluster {
 
     /// Waits until all nodes answer, follow one leader and have applied what it had.
     pub(crate) fn wait_whole(&mut self) -> Result<()> {
-        process::until("a whole etcd cluster", READY_DEADLINE, || {
+        process::until("etcd cluster startup", READY_DEADLINE, || {
             for server in self.servers.iter_mut().flatten() {
                 server.require_alive()?;
             }
@@ -118,13 +118,13 @@ impl Cluster {
 
     /// Which node leads, counting from 0.
     pub(crate) fn leader(&self) -> Result<usize> {
-        let nodes = self.status().context("etcd does not tell its status")?;
+        let nodes = self.status().context("cannot get etcd's status")?;
         nodes.iter().position(|node| node.id == node.leader).context("etcd has no leader")
     }
 
     /// SIGKILLs one node.
     pub(crate) fn kill(&mut self, at: usize) -> Result<()> {
-        self.servers[at].take().context("that etcd node does not run")?.kill()
+        self.servers[at].take().context("that etcd node is not running")?.kill()
     }
 
     /// A small write to any node but one.

@@ -104,7 +104,7 @@ fn next_write(log: &Path, writer: impl Fn(usize) -> Result<Command>) -> Result<D
         attempts = running;
         if start.elapsed() > DEADLINE {
             bail!(
-                "no write was acknowledged within {} s of the kill; the writers said: {}",
+                "no write was acknowledged within {} s of the kill; writer output: {}",
                 DEADLINE.as_secs(),
                 process::end_of(log)
             );

@@ -75,7 +75,7 @@ pub(crate) struct Report {
 impl Report {
     /// JSON lines at once, or a table at the end.
     pub(crate) fn new(json: bool, machine: String) -> Self {
-        let heads = ["FIGURE", "OURS", "PEER", "UNIT", "RATIO", "TARGET", "BESIDE"];
+        let heads = ["FIGURE", "OURS", "PEER", "UNIT", "RATIO", "TARGET", "COMPARED WITH"];
         Self { json, machine, rows: vec![heads.map(str::to_owned)], missed: Vec::new() }
     }
 

@@ -9,9 +9,11 @@ use anyhow::{Context, Result, bail};
 
 /// The cargo target directory that this program was built into.
 pub(crate) fn target_directory() -> Result<PathBuf> {
-    let exe = std::env::current_exe().context("this program does not know where it is")?;
+    let exe = std::env::current_exe().context("cannot find the path of this executable")?;
     let target = exe.parent().and_then(Path::parent);
-    Ok(target.with_context(|| format!("{} is in no target directory", exe.display()))?.to_owned())
+    Ok(target
+        .with_context(|| format!("{} is not in a target directory", exe.display()))?
+        .to_owned())
 }
 
 /// Puts the machine in the same state before every measurement: nothing dirty is left to be
@@ -48,7 +50,7 @@ pub(crate) fn require_equal(wanted: &Path, found: &Path) -> Result<()> {
     let (left, right) = (files(wanted)?, files(found)?);
     if left.is_empty() || !left.keys().eq(right.keys()) {
         bail!(
-            "{} holds {} files, {} holds {}: not the same ones",
+            "file lists differ: {} has {} files, {} has {}",
             wanted.display(),
             left.len(),
             found.display(),

@@ -58,7 +58,7 @@ pub(crate) fn measure_sizes(
         if size.points > POINTS && !tenfold {
             continue;
         }
-        say(&format!("loading {} points", size.points));
+        say(&format!("loading {} backups", size.points));
         let began = Instant::now();
         if size.points > POINTS {
             // Agents' connections belong to a runtime, used or not.
@@ -71,7 +71,11 @@ pub(crate) fn measure_sizes(
         saving::measure(&runtime, &mut fleet, etcd.as_ref(), &directory, size, report)?;
         restart::measure(&runtime, &mut fleet, size, report)?;
         let resident = fleet.peak_resident_bytes()?;
-        say(&format!("{} points: coordinators hold {}", size.points, ByteCount::new(resident)));
+        say(&format!(
+            "{} backups: coordinator memory is {}",
+            size.points,
+            ByteCount::new(resident)
+        ));
     }
     end(fleet, &directory)
 }

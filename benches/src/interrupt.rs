@@ -47,7 +47,7 @@ pub(crate) fn watch() -> Result<()> {
 /// Fails once this program was interrupted. Called wherever something is waited for.
 pub(crate) fn check() -> Result<()> {
     if INTERRUPTED.load(Ordering::SeqCst) {
-        bail!("interrupted; all processes that were started are stopped");
+        bail!("interrupted; stopped all child processes");
     }
     Ok(())
 }
@@ -70,7 +70,7 @@ pub(crate) fn register(child: &mut Child) -> Result<Registration> {
     })();
     if registered.is_err() {
         // Nobody else will end it.
-        child.kill().and_then(|()| child.wait()).context("cannot end a child process")?;
+        child.kill().and_then(|()| child.wait()).context("cannot stop a child process")?;
     }
     registered
 }

@@ -47,7 +47,7 @@ pub(crate) fn measure(program: &Program, work: &Path, report: &mut Report) -> Re
     let directory = work.join("kubernetes");
     let server = Server::start(&directory.join("cluster"))?;
     let load = Load::new(&server)?;
-    say(&format!("{OBJECTS} objects are made"));
+    say(&format!("creating {OBJECTS} objects"));
     load.make(0..OBJECTS)?;
     let fleet = Fleet::start(program, &directory.join("fleet"))?;
     let source = |on_change: bool| {
@@ -102,7 +102,7 @@ pub(crate) fn measure(program: &Program, work: &Path, report: &mut Report) -> Re
     let resident = [peak(&follower)?];
     follower.stop(&mut memory)?;
 
-    say(&format!("{MANY_OBJECTS} objects are made"));
+    say(&format!("creating {MANY_OBJECTS} objects"));
     load.make(OBJECTS..MANY_OBJECTS)?;
     let lister = fleet.enrol_with("kube-many", &source(false))?;
     fleet.backup(&lister)?;
@@ -120,7 +120,7 @@ pub(crate) fn measure(program: &Program, work: &Path, report: &mut Report) -> Re
     let name = "kubernetes_restore_beside_kubectl";
     report.add(figure(name, "s", 5.0, "kubectl apply --server-side"), &kubectl)?;
     let name = "kubernetes_unchanged_lists";
-    report.add(figure(name, "requests", 1.0, "none, and one for the ratio"), &limit(lists, 1.0))?;
+    report.add(figure(name, "requests", 1.0, "limit of 1 (0 expected)"), &limit(lists, 1.0))?;
     report.add(figure("kubernetes_unchanged_cpu", "cores", 1.0, "limit"), &limit(cpu, 0.01))?;
     let resident_limit = f64::from(AGENT_LIMIT);
     for (name, ours) in [

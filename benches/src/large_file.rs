@@ -45,7 +45,7 @@ pub(crate) fn measure(
                 let kept = fleet.cpu()?.saturating_sub(fleet_before);
                 // No figure, as restic has no such part; it tells which side the time went to.
                 say(&format!(
-                    "1 GiB: {:.1} s, of processor time {:.1} s the agent, {:.1} s the coordinators",
+                    "1 GiB: {:.1} s; CPU time: agent {:.1} s, coordinators {:.1} s",
                     finished.wall.as_secs_f64(),
                     sealed.as_secs_f64(),
                     kept.as_secs_f64()
@@ -89,7 +89,7 @@ pub(crate) fn measure(
                     "one_gib_first_backup_cpu",
                     "CPU s",
                     Some(1.0),
-                    "user and system time: our agent and the verb that asks it; restic",
+                    "user and system time: the strongroom agent and CLI, or restic",
                 ),
                 &cpu,
             ),

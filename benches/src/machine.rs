@@ -16,7 +16,7 @@ const LARGE_WRITE_MIB: u32 = 256;
 
 /// One line about this machine and the disk under `work`.
 pub(crate) fn describe(work: &Path) -> Result<String> {
-    say("looking at the machine and its disk");
+    say("measuring the machine and its disk");
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let processors = read("/proc/cpuinfo");
@@ -27,8 +27,8 @@ pub(crate) fn describe(work: &Path) -> Result<String> {
     // What others ask of the machine meanwhile; figures of a busy one are worth little.
     let load = read("/proc/loadavg");
     let load = load.split(' ').next().unwrap_or("unknown");
-    let fsync_ms = small_write_ms(work).context("cannot try the disk")?;
-    let large = large_write_mib_per_second(work).context("cannot try the disk")?;
+    let fsync_ms = small_write_ms(work).context("cannot benchmark the disk")?;
+    let large = large_write_mib_per_second(work).context("cannot benchmark the disk")?;
     Ok(format!(
         "{cores} cores ({model}), {} GiB, Linux {}, {}, load {load} at the start; disk alone: \
          4 KiB append and fdatasync {fsync_ms:.2} ms, {LARGE_WRITE_MIB} MiB write and fsync \

@@ -47,33 +47,33 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measure beside restic and etcd; some eight minutes, 6 GiB of disk
+    /// Compare with restic and etcd. Takes about eight minutes and 6 GiB of disk space
     Peers(PeersArgs),
 }
 
 #[derive(Debug, Args)]
 struct PeersArgs {
-    /// One JSON object per figure on standard output, instead of a table
+    /// Print one JSON object per measurement instead of a table
     #[arg(long)]
     json: bool,
-    /// Where to work; the file system to measure. A directory of its own is made in it and
+    /// Directory on the file system to measure. A temporary directory is created in it and
     /// removed at the end [default: the cargo target directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// The program to measure [default: built by `cargo build --release -p strongroom`]
+    /// The binary to measure [default: built by `cargo build --release -p strongroom`]
     #[arg(long, value_name = "FILE")]
     strongroom: Option<PathBuf>,
-    /// Measure only these groups; may stand several times
+    /// Measure only these groups (repeatable)
     #[arg(long, value_enum, value_name = "GROUP")]
     only: Vec<Group>,
-    /// End with an error when a target was missed
+    /// Exit with an error if a target is missed
     #[arg(long)]
     check: bool,
-    /// In the groups `small-files` and `fleet`: also with ten times as many files and points; some
-    /// ten minutes more
+    /// Also run `small-files` and `fleet` with ten times as many files and backups. Adds about
+    /// ten minutes
     #[arg(long)]
     tenfold: bool,
-    /// Leave the working directory, with all logs, for a look
+    /// Keep the working directory and its logs
     #[arg(long)]
     keep: bool,
 }
@@ -82,17 +82,17 @@ struct PeersArgs {
 enum Group {
     /// 10,000 files of 1 to 4 KiB: first, unchanged, 1 % changed, restore, stored bytes
     SmallFiles,
-    /// One file of 1 GiB that does not compress: wall and CPU time
+    /// One incompressible 1 GiB file: wall and CPU time
     LargeFile,
     /// From the leader's SIGKILL to the next acknowledged write
     Failover,
-    /// Commits and unchanged points by 1 and by 64 agents
+    /// Throughput of changed and unchanged backups with 1 and 64 agents
     Rates,
-    /// 10,000 objects of a real Kubernetes API server: backup, restore, an agent that follows
+    /// 10,000 objects on a real Kubernetes API server: backup, restore and watch
     Kubernetes,
-    /// Planned transfers; snapshots and restarts of a fleet with 100,000 points
+    /// Leadership transfers; snapshots and restarts of a fleet with 100,000 backups
     Fleet,
-    /// The first policy of 2,000 clusters of 200 points; a year of one cluster with and without one
+    /// Pruning 2,000 clusters of 200 backups; a year of backups with and without a policy
     Retention,
 }
 
@@ -112,13 +112,13 @@ fn peers(arguments: &PeersArgs) -> Result<()> {
         None => files::target_directory()?,
     };
     std::fs::create_dir_all(&parent)
-        .with_context(|| format!("cannot make {}", parent.display()))?;
+        .with_context(|| format!("cannot create {}", parent.display()))?;
     let mut work = tempfile::Builder::new()
         .prefix("benches-")
         .tempdir_in(&parent)
-        .with_context(|| format!("cannot make a directory in {}", parent.display()))?;
+        .with_context(|| format!("cannot create a directory in {}", parent.display()))?;
     work.disable_cleanup(arguments.keep);
-    let work = work.path().canonicalize().context("the working directory has no true path")?;
+    let work = work.path().canonicalize().context("cannot resolve the working directory")?;
 
     let mut report = Report::new(arguments.json, machine::describe(&work)?);
     let mut memory = Memory::default();

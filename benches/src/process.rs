@@ -43,7 +43,7 @@ pub(crate) fn run(command: &mut Command) -> Result<Finished> {
     drop(registration);
     interrupt::check()?;
     if !output.status.success() {
-        bail!("{shown} ended with {}: {}", output.status, last_lines(&output.stderr));
+        bail!("{shown} failed with {}: {}", output.status, last_lines(&output.stderr));
     }
     let cpu = reaped_children_cpu()?.saturating_sub(cpu_before);
     Ok(Finished { wall, cpu, stdout: output.stdout })
@@ -107,7 +107,7 @@ impl Server {
     pub(crate) fn require_alive(&mut self) -> Result<()> {
         interrupt::check()?;
         if let Some(status) = self.child.try_wait()? {
-            bail!("{} ended by itself ({status}): {}", self.name, end_of(&self.log));
+            bail!("{} exited unexpectedly ({status}): {}", self.name, end_of(&self.log));
         }
         Ok(())
     }
@@ -143,7 +143,7 @@ impl Server {
                 .with_context(|| format!("cannot signal {}", self.name))?;
         }
         let child = &mut self.child;
-        let what = format!("the end of {} after SIGTERM", self.name);
+        let what = format!("shutdown of {} after SIGTERM", self.name);
         until(&what, STOP_DEADLINE, || Ok(child.try_wait()?.map(|_| ())))
     }
 }
@@ -171,7 +171,7 @@ pub(crate) fn until<T>(
             return Ok(found);
         }
         if start.elapsed() > deadline {
-            bail!("{what} did not happen within {} s", deadline.as_secs());
+            bail!("timed out waiting for {what} after {} s", deadline.as_secs());
         }
         std::thread::sleep(LOOK_EVERY);
     }
@@ -205,7 +205,7 @@ fn cpu_fields(path: &str, first: usize) -> Result<Duration> {
     let (_, rest) = text.rsplit_once(')').with_context(|| format!("{path} has no fields"))?;
     let mut ticks = 0;
     for field in rest.split_whitespace().skip(first - 3).take(2) {
-        ticks += field.parse::<u64>().with_context(|| format!("{path} has a wrong field"))?;
+        ticks += field.parse::<u64>().with_context(|| format!("{path} has an invalid field"))?;
     }
     Ok(Duration::from_secs(ticks) / u32::try_from(rustix::param::clock_ticks_per_second())?)
 }
@@ -229,7 +229,7 @@ fn last_lines(output: &[u8]) -> String {
     let text = String::from_utf8_lossy(output);
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     if lines.is_empty() {
-        return "it said nothing".to_owned();
+        return "no output".to_owned();
     }
     lines[lines.len().saturating_sub(5)..].join("\n")
 }

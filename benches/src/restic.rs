@@ -44,7 +44,7 @@ impl Restic {
             cache: directory.join("cache"),
         };
         std::fs::create_dir_all(directory)
-            .with_context(|| format!("cannot make {}", directory.display()))?;
+            .with_context(|| format!("cannot create {}", directory.display()))?;
         process::run(repository.command().args(["init", "--repository-version", "2"]))?;
         Ok(repository)
     }

@@ -1,6 +1,6 @@
 //! 10,000 files of 1 to 4 KiB: first backup, unchanged, 1 % changed, restore, stored bytes. Ours
 //! is acknowledged when two of three copies are fsynced; restic writes one and fsyncs its packs. With
-//! `--tenfold` the same of 100,000 files: what grows faster than their number shows.
+//! `--tenfold` the same with 100,000 files: what grows faster than their number shows.
 
 use std::path::Path;
 
@@ -171,7 +171,7 @@ fn report_results(report: &mut Report, results: &Results) -> Result<()> {
 }
 
 fn report_tenfold(report: &mut Report, results: &Results) -> Result<()> {
-    let time = |name| beside_restic(name, "s", None, "the same of 100,000 files");
+    let time = |name| beside_restic(name, "s", None, "the same with 100,000 files");
     let resident = Figure {
         peer_name: "limit of 128 MiB",
         ..beside_restic("tenfold_small_files_agent_resident", "bytes", None, "largest VmHWM")

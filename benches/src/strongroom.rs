@@ -43,7 +43,7 @@ impl Program {
     pub(crate) fn at(path: &Path) -> Result<Self> {
         let path = path
             .canonicalize()
-            .with_context(|| format!("there is no program {}", path.display()))?;
+            .with_context(|| format!("cannot find the binary {}", path.display()))?;
         Ok(Self(path))
     }
 
@@ -91,7 +91,7 @@ impl Fleet {
     pub(crate) fn start(program: &Program, directory: &Path) -> Result<Self> {
         let operator = directory.join("operator");
         std::fs::create_dir_all(&operator)
-            .with_context(|| format!("cannot make {}", operator.display()))?;
+            .with_context(|| format!("cannot create {}", operator.display()))?;
         process::run(program.command().args(["key", "init", "--out"]).arg(&operator))?;
         let pki = Pki::new(&directory.join("pki"), FLEET_ID)?;
         let files = pki.operator()?;
@@ -176,14 +176,14 @@ impl Fleet {
 
     /// Waits until all coordinators answer, none lags, and none lacks a bundle.
     pub(crate) fn wait_whole(&mut self) -> Result<()> {
-        process::until("a whole fleet", WHOLE_DEADLINE, || {
+        process::until("fleet startup", WHOLE_DEADLINE, || {
             for server in self.servers.iter_mut().flatten() {
                 server.require_alive()?;
             }
             // Between two leaders nobody answers.
             let Ok(status) = self.status() else { return Ok(None) };
             let Some(nodes) = status.get("nodes").and_then(Value::as_array) else {
-                bail!("`strongroom status` names no nodes: {status}");
+                bail!("`strongroom status` lists no nodes: {status}");
             };
             let is_whole = |node: &Value| {
                 node.get("reachable") == Some(&Value::Bool(true))
@@ -199,12 +199,12 @@ impl Fleet {
     pub(crate) fn leader(&self) -> Result<usize> {
         let leader = number(&self.status()?, "leader_id").context("the fleet has no leader")?;
         let at = usize::try_from(leader)?.checked_sub(1).filter(|at| *at < NODES);
-        at.with_context(|| format!("node {leader} leads, which is not of this fleet"))
+        at.with_context(|| format!("the leader, node {leader}, is not in this fleet"))
     }
 
     /// SIGKILLs one coordinator.
     pub(crate) fn kill(&mut self, at: usize, memory: &mut Memory) -> Result<()> {
-        let server = self.servers[at].take().context("that coordinator does not run")?;
+        let server = self.servers[at].take().context("that coordinator is not running")?;
         memory.of_coordinator(&server)?;
         server.kill()
     }
@@ -214,7 +214,7 @@ impl Fleet {
     pub(crate) fn write(&self, without: usize, name: &str, signing_key: &Path) -> Result<Command> {
         let operator = self.directory.join(format!("operator-{name}"));
         std::fs::create_dir(&operator)
-            .with_context(|| format!("cannot make {}", operator.display()))?;
+            .with_context(|| format!("cannot create {}", operator.display()))?;
         let mut survivors = self.addresses();
         survivors.remove(without);
         write_operator_config(&operator, &survivors, &self.operator_tls)?;
@@ -248,7 +248,7 @@ impl Fleet {
             .arg(directory.join("signing.key"));
         let cluster = json(&process::run(&mut register)?)?;
         let id = cluster.get("cluster_id").and_then(Value::as_str);
-        let id = id.with_context(|| format!("registering gave no cluster_id: {cluster}"))?;
+        let id = id.with_context(|| format!("registration returned no cluster_id: {cluster}"))?;
         // A path of a socket has at most 107 bytes; the working directory may be deep.
         let sockets = tempfile::Builder::new().prefix("strongroom-").tempdir()?;
         let socket = sockets.path().join("agent.sock");
@@ -300,7 +300,7 @@ impl Fleet {
 
     /// Ends one coordinator by SIGTERM, counting from 0.
     pub(crate) fn stop_node(&mut self, at: usize) -> Result<()> {
-        self.servers[at].take().context("that coordinator does not run")?.stop()
+        self.servers[at].take().context("that coordinator is not running")?.stop()
     }
 
     /// How many values of a metric a coordinator, counting from 0, has seen above this bound, which
@@ -332,7 +332,7 @@ impl Fleet {
 
     /// Waits until a cluster has a point.
     pub(crate) fn wait_for_point(&self, agent: &Agent) -> Result<()> {
-        process::until("the first point", WHOLE_DEADLINE, || {
+        process::until("the first backup", WHOLE_DEADLINE, || {
             Ok(self.status_of(&agent.name)?.pointer("/newest/point").map(drop))
         })
     }
@@ -341,7 +341,7 @@ impl Fleet {
     pub(crate) fn restore(&self, agent: &Agent, target: &Path) -> Result<Finished> {
         let status = self.status_of(&agent.name)?;
         let point = status.pointer("/newest/point").and_then(Value::as_str);
-        let point = point.with_context(|| format!("the cluster has no point: {status}"))?;
+        let point = point.with_context(|| format!("the cluster has no backup: {status}"))?;
         let mut command = self.operator();
         command
             .args(["restore", "--cluster", &agent.name, "--point", point, "--kek"])
@@ -406,7 +406,7 @@ impl Fleet {
             .into_iter()
             .flatten()
             .find(|entry| entry.pointer("/cluster/name").and_then(Value::as_str) == Some(cluster));
-        Ok(found.with_context(|| format!("the fleet does not know {cluster}: {status}"))?.clone())
+        Ok(found.with_context(|| format!("cluster {cluster} not found: {status}"))?.clone())
     }
 }
 
@@ -453,7 +453,8 @@ impl RecoveryPublic {
     fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("cannot read {}", path.display()))?;
-        Self::parse(&text).with_context(|| format!("{} is no public half", path.display()))
+        Self::parse(&text)
+            .with_context(|| format!("{} is not a public recovery key", path.display()))
     }
 
     /// Lines of a name and 64 hexadecimal digits.
@@ -470,7 +471,7 @@ impl RecoveryPublic {
 /// The last line of a verb's answer, which is JSON.
 pub(crate) fn json(finished: &Finished) -> Result<Value> {
     let line = finished.stdout.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
-    serde_json::from_slice(line.unwrap_or_default()).context("a verb's answer is not JSON")
+    serde_json::from_slice(line.unwrap_or_default()).context("the command's output is not JSON")
 }
 
 fn number(value: &Value, name: &str) -> Option<u64> {

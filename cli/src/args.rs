@@ -27,7 +27,7 @@ use crate::{dev, exit_codes, help, output};
     arg_required_else_help = true
 )]
 pub struct Cli {
-    /// What is common to all verbs.
+    /// Flags shared by all commands.
     #[command(flatten)]
     pub global: Global,
     /// The verb.
@@ -41,7 +41,7 @@ pub struct Cli {
 /// Where the help of each verb has them: below its own.
 const COMMON: &str = "Common options";
 
-/// What is common to all verbs.
+/// Flags shared by all commands.
 #[derive(Debug, Args)]
 pub struct Global {
     /// Directory with your operator.toml and certificate
@@ -91,7 +91,7 @@ pub struct Global {
     pub log_level: Option<String>,
 }
 
-/// Form of what a verb prints.
+/// Output format of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     /// For people.
@@ -112,7 +112,7 @@ impl Format {
     }
 }
 
-/// Form of the log.
+/// Log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
     /// For people.
@@ -121,7 +121,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// The verbs.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run, join or recover a coordinator (a backup server)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-/// Exactly one of the two.
+/// The output destination. Exactly one argument is required.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct OutFile {

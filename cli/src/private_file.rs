@@ -73,7 +73,7 @@ pub fn create_all(files: &[(PathBuf, Zeroizing<String>)]) -> Result<Made<'_>> {
 }
 
 /// Files of [`create_all`].
-#[must_use = "what is not kept goes again"]
+#[must_use = "dropping this removes the files unless they are kept"]
 pub struct Made<'a> {
     paths: Vec<&'a Path>,
 }

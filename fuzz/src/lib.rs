@@ -85,7 +85,7 @@ pub fn neuvector_file(bytes: &[u8]) {
     use agent_neuvector::{Export, Opener, Part, StoreSecret, Verdict, about, in_order};
     let _ = StoreSecret::read(bytes);
     let Ok(export) = Export::read(bytes) else { return };
-    assert_eq!(Export::read(&export.gzip()).expect("what was written").pairs, export.pairs);
+    assert_eq!(Export::read(&export.gzip()).expect("a valid export").pairs, export.pairs);
     let mut opener = Opener::default();
     let _ = Verdict::of(&export, &mut opener).state();
     in_order(&export).into_iter().for_each(|(key, place)| drop(about(&export, key, place)));

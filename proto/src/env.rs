@@ -70,7 +70,7 @@ impl Env {
         let mut result = None;
         self.spawn.wait(std::pin::pin!(async { result = Some(future.await) }));
         // `wait` comes back when the future is done.
-        result.expect("what was waited for is there")
+        result.expect("the awaited result is set")
     }
 }
 

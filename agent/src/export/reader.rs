@@ -364,7 +364,7 @@ impl ExportPointStore {
     /// When what describes or opens the point is damaged.
     pub async fn open_partial(path: &Path, env: &Env) -> Result<Self, ExportError> {
         let path = path.to_owned();
-        let salvaged = env.blocking("look for what is whole", move || partial::salvage(&path));
+        let salvaged = env.blocking("salvage a damaged export", move || partial::salvage(&path));
         let (contents, damage) = salvaged.await??;
         Ok(Self { contents: Arc::new(contents), damage: Arc::new(damage), env: env.clone() })
     }

@@ -116,7 +116,7 @@ impl<'a> Reader<'a> {
             let (bytes, wanted) = (bytes.clone(), wanted.cloned());
             let expect = Expect::of(info.fleet, info.cluster).signed_by(keys.signer).with_id(id);
             let work = move || part(&bytes, &keys, &expect, wanted);
-            self.through.env().blocking("look into a manifest", work).await
+            self.through.env().blocking("inspect a manifest", work).await
         };
         for (_, keys) in self.known(|all| all.clone()).into_iter().rev() {
             match open(keys).await? {
@@ -212,7 +212,7 @@ impl<'a> Reader<'a> {
         loop {
             let bytes = read_all(&**store, range.bundle, range.offset, range.length).await?;
             let shared = range.clone();
-            let opened = self.through.env().blocking("open blobs", move || {
+            let opened = self.through.env().blocking("decrypt blobs", move || {
                 let record = |blob: &BlobRef| {
                     let start = (blob.record_range().start - shared.offset) as usize;
                     bytes.get(start..start + blob.record_len() as usize).unwrap_or_default()

@@ -332,7 +332,7 @@ async fn run(jobs: &[Job<'_>], detail: Detail, all: &mut [Vec<Told>]) -> Result<
         }
     }
     let Some(first) = jobs.first() else { return Ok(()) };
-    let said = first.sides[0].reader.through.env().blocking("put changes in lines", move || {
+    let said = first.sides[0].reader.through.env().blocking("format changes", move || {
         let said = works.iter().flat_map(|(of, differing, beside)| (of.tell)(differing, beside));
         said.map(|told| told.finished(detail.is_full)).collect::<Vec<_>>()
     });

@@ -51,7 +51,7 @@ pub(super) async fn enrol(fleet: &Fleet, numbers: std::ops::Range<usize>) -> Res
                 }
             })
             .await?;
-        let cluster = registered.cluster.context("registering gave no cluster")?;
+        let cluster = registered.cluster.context("registration returned no cluster")?;
         let id = ClusterId::from_slice(&cluster.cluster_id)?.to_string();
         let mut coordinators = fleet.addresses();
         let first = number % coordinators.len();

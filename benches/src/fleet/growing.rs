@@ -94,7 +94,7 @@ fn state_points(
     points: usize,
     index: &mut u64,
 ) -> Result<Vec<Arc<Segment>>> {
-    let id = state.fleet().context("the snapshot is of no fleet")?.id;
+    let id = state.fleet().context("the snapshot has no fleet")?.id;
     let voters = (1..=NODES as u64).map(NodeId::new).collect::<BTreeSet<_>>();
     let voters = Voters::joint([voters]);
     let mut segments = Vec::new();
@@ -103,7 +103,7 @@ fn state_points(
         let opened = agents::open(fleet, number, None)?;
         let name = agents::name(number);
         let cluster = state.clusters().find(|cluster| cluster.name == name);
-        let cluster: ClusterId = cluster.with_context(|| format!("there is no {name}"))?.id;
+        let cluster: ClusterId = cluster.with_context(|| format!("cluster {name} not found"))?.id;
         while state.points(&cluster).count() < points / CROWD + 1 {
             // Counting is slow: a thousand at a time.
             for _ in 0..1000 {
@@ -141,8 +141,8 @@ fn statement(
     cluster: ClusterId,
     home: &agent::home::Home,
 ) -> Result<CommitPoint> {
-    let row = state.cluster(&cluster).context("the cluster has gone")?;
-    let head = state.newest_point(&cluster).context("the cluster has no point")?;
+    let row = state.cluster(&cluster).context("cluster not found")?;
+    let head = state.newest_point(&cluster).context("the cluster has no backup")?;
     let statement = PointStatement {
         fleet,
         cluster,

@@ -43,7 +43,7 @@ impl Stating {
             })
             .await?;
         let cluster = session.cluster.context("a session without a cluster")?;
-        let head = session.head.context("the cluster has no point yet")?;
+        let head = session.head.context("the cluster has no backup yet")?;
         let statement = PointStatement {
             fleet: FleetId::from_slice(&session.fleet_id)?,
             cluster: ClusterId::from_slice(&cluster.cluster_id)?,
@@ -76,7 +76,7 @@ impl Stating {
             logical_bytes: self.head.logical_bytes,
         };
         self.client
-            .call("committing a point", |channel| {
+            .call("committing a backup", |channel| {
                 let request = request.clone();
                 async move { BackupClient::new(channel).commit_point(request).await }
             })

@@ -37,13 +37,12 @@ const fn figure(name: &'static str, target: Option<f64>, note: &'static str) -> 
     }
 }
 
-const NOTE: &str = "acknowledged backups of a directory with one item of 1 KiB, another one each \
-                    time, by the product's agents in one process, each with a cluster of its own; \
-                    etcd: puts of 1 KiB under new keys over gRPC; mutual TLS on both sides; three \
-                    nodes and all clients on one machine; one client asks the leader, 64 are \
-                    spread over the nodes";
-const NOTE_UNCHANGED: &str = "the same, the item unchanged: the point is a signed statement; etcd: \
-                              the same puts of 1 KiB";
+const NOTE: &str = "acknowledged backups of a directory with one 1 KiB item that changes each \
+                    time, by real agents in one process, one cluster per agent; etcd: 1 KiB puts \
+                    to new keys over gRPC; mTLS on both sides; three nodes and all clients on one \
+                    machine; a single client connects to the leader, 64 are spread over the nodes";
+const NOTE_UNCHANGED: &str = "the same with an unchanged item, so the backup is a signed \
+                              statement; etcd: the same 1 KiB puts";
 
 /// Per number of agents: commits and unchanged points.
 const FIGURES: [(usize, Figure, Figure); 2] = [

@@ -26,7 +26,7 @@ pub(super) fn measure(
 ) -> Result<()> {
     let mut runs = Runs { ours: Vec::new(), peer: vec![LIMIT_S] };
     for run in 0..RUNS {
-        say(&format!("restart with {} points, run {} of {RUNS}", size.points, run + 1));
+        say(&format!("restart with {} backups, run {} of {RUNS}", size.points, run + 1));
         fleet.wait_whole()?;
         let node = (fleet.leader()? + 1) % NODES;
         fleet.stop_node(node)?;
@@ -52,7 +52,7 @@ async fn answers(fleet: &Fleet, node: usize, began: Instant) -> Result<()> {
             return Ok(());
         }
         if began.elapsed() > DEADLINE {
-            bail!("coordinator {} does not answer after {DEADLINE:?}", node + 1);
+            bail!("coordinator {} did not respond within {DEADLINE:?}", node + 1);
         }
         tokio::time::sleep(ASK_EVERY).await;
     }

@@ -27,8 +27,9 @@ const BEFORE: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_secs(1800);
 
 const fn figure(name: &'static str, unit: &'static str, peer_name: &'static str) -> Figure {
-    let note = "2,000 clusters of 200 points, one a day, every tenth with two files of its own; a policy \
-                of 7 days, 4 weeks and 3 months begins to count; one agent commits all the time";
+    let note = "2,000 clusters with 200 daily backups each, every tenth with two unshared files; \
+                a policy of 7 days, 4 weeks and 3 months takes effect; one agent commits \
+                continuously";
     Figure { name, unit, better: Better::Less, target: None, peer_name, how: "", note }
 }
 
@@ -44,7 +45,7 @@ pub(super) fn measure(
     }
     runtime.block_on(points::load(fleet, FIRST_SNAPSHOT))?;
     let found = growing::stopped(fleet, directory)?;
-    say("making 2,000 clusters of 200 points");
+    say("creating 2,000 clusters with 200 backups each");
     let made = history::make(found.state.fleet().context("no fleet")?)?;
     let copies = directory.join("copies");
     for at in 0..NODES {
@@ -68,8 +69,11 @@ pub(super) fn measure(
         |words: &[&str]| process::run(fleet.operator().args(["--output", "json"]).args(words));
     let act = made.act.to_string();
     let shown = verb(&["pending", "show", &act])?;
-    let going = json(&shown)?.get("points_going").and_then(Value::as_u64).context("no points")?;
-    say(&format!("{going} points go, and {} files on each disk", made.going.len()));
+    let going = json(&shown)?
+        .get("points_going")
+        .and_then(Value::as_u64)
+        .context("no points_going field")?;
+    say(&format!("pruning {going} backups and {} files on each disk", made.going.len()));
     verb(&["pending", "approve", &act])?;
     let began = Instant::now();
     let (meanwhile, gone) = std::thread::scope(|scope| {
@@ -78,7 +82,7 @@ pub(super) fn measure(
         (meanwhile, waiting.join())
     });
     let (meanwhile, (points_gone, files_gone)) = (meanwhile?, gone.ok().context("panicked")??);
-    say(&format!("coordinators hold {}", ByteCount::new(fleet.peak_resident_bytes()?)));
+    say(&format!("coordinator memory is {}", ByteCount::new(fleet.peak_resident_bytes()?)));
     let began = Instant::now();
     process::run(std::process::Command::new("find").arg(&copies).args(["-type", "f", "-delete"]))?;
     rustix::fs::sync();
@@ -131,7 +135,7 @@ fn wait_until_gone(
     let rest = Duration::from_secs(1);
     // The leader takes the clusters in the order of their ids.
     let last = made.state.clusters().last().context("no clusters")?;
-    process::until("the end of the points", DEADLINE, || {
+    process::until("pruning", DEADLINE, || {
         process::pause(rest)?;
         let asked = ["--output", "json", "policy", "show", "--cluster", &last.name];
         let shown = json(&process::run(fleet.operator().args(asked))?)?;
@@ -142,7 +146,7 @@ fn wait_until_gone(
     for at in 0..NODES {
         let mut left: Vec<_> =
             made.going.iter().map(|id| bundle_path(&fleet.data_dir(at), id)).collect();
-        process::until("the end of the files", DEADLINE, || {
+        process::until("file deletion", DEADLINE, || {
             while left.pop_if(|path| !path.exists()).is_some() {}
             Ok(left.is_empty().then_some(()))
         })?;
@@ -150,6 +154,6 @@ fn wait_until_gone(
     let files_gone = began.elapsed();
     let mut staying = made.files.iter().filter(|(id, _)| !made.going.contains(id));
     let is_there = |id| (0..NODES).all(|at| bundle_path(&fleet.data_dir(at), id).exists());
-    ensure!(staying.all(|(id, _)| is_there(id)), "a file is gone that a point needs");
+    ensure!(staying.all(|(id, _)| is_there(id)), "a file that a backup needs was deleted");
     Ok((points_gone, files_gone))
 }

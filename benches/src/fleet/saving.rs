@@ -57,10 +57,10 @@ const SAVE: Figure = Figure {
     target: Some(1.0),
     peer_name: "etcd",
     how: etcd::HOW,
-    note: "100,000 points; wall time of `snapshot save` (from a leader confirmed before and after, \
-           compressed, checked, fsynced, read back whole), in bytes of the state and the audit log; \
-           etcd: as many keys of together as many bytes, wall time of `etcdctl snapshot save`, in \
-           the same bytes",
+    note: "100,000 backups; wall time of `snapshot save` (leadership confirmed before and after, \
+           compressed, checked, fsynced, fully read back), relative to the size of the state and \
+           audit log; etcd: wall time of `etcdctl snapshot save` with the same number of keys and \
+           total size",
 };
 const PAUSE: Figure = Figure {
     name: "snapshot_apply_pause",
@@ -69,9 +69,8 @@ const PAUSE: Figure = Figure {
     target: Some(1.0),
     peer_name: "limit of 20 ms",
     how: "",
-    note: "100,000 points; the bound below which every batch of log entries was applied and \
-           published at the leader while a snapshot was saved under one writer, as the histogram \
-           of its own metric has it",
+    note: "100,000 backups; upper bound, from the leader's histogram, on the time to apply and \
+           publish a batch of log entries while a snapshot is saved with one active writer",
 };
 const GAP: Figure = Figure {
     name: "snapshot_longest_wait_of_a_writer",
@@ -80,9 +79,9 @@ const GAP: Figure = Figure {
     target: None,
     peer_name: "the same writer without a snapshot",
     how: "",
-    note: "100,000 points; the longest time between two acknowledgements of one writer of \
-           unchanged points at the leader while a snapshot is saved, with the verb's own work on \
-           the same two cores in it; beside it the same for as long without a snapshot",
+    note: "100,000 backups; longest gap between acknowledgements for one writer of unchanged \
+           backups at the leader while a snapshot is saved, with the CLI sharing the same two \
+           cores; compared with the same duration without a snapshot",
 };
 const RESTART: Figure = Figure {
     name: "node_restart",
@@ -91,8 +90,8 @@ const RESTART: Figure = Figure {
     target: Some(1.0),
     peer_name: "limit of 5 s",
     how: "",
-    note: "100,000 points; from before the start of the process of one follower, which had been \
-           stopped by SIGTERM, until it answers a linearizable read",
+    note: "100,000 backups; time from starting a follower that was stopped with SIGTERM until it \
+           serves a linearizable read",
 };
 
 /// 100,000 points.
@@ -120,7 +119,7 @@ pub(super) fn measure(
     let out = directory.join("out.snapshot");
     let (state_bytes, audit_bytes) = saved_bytes(&save(fleet, &out)?)?;
     say(&format!(
-        "{} points are {state_bytes} bytes of state and {audit_bytes} of the audit log",
+        "{} backups use {state_bytes} bytes of state and {audit_bytes} bytes of audit log",
         size.points
     ));
     let content_bytes = state_bytes + audit_bytes;
@@ -128,7 +127,7 @@ pub(super) fn measure(
     let place = directory.join(format!("etcd-{}", size.points));
     let mut peer = etcd.map(|etcd| etcd.start(&place)).transpose()?;
     if let Some(peer) = &mut peer {
-        say("giving etcd as many bytes");
+        say("loading the same amount of data into etcd");
         runtime.block_on(fill(peer, size.points, content_bytes))?;
         peer.wait_whole()?;
     }
@@ -136,7 +135,7 @@ pub(super) fn measure(
     let (mut saves, mut pauses, mut gaps) = (Runs::default(), Runs::default(), Runs::default());
     pauses.peer.push(PAUSE_LIMIT_MS);
     for run in 0..RUNS {
-        say(&format!("snapshot of {} points, run {} of {RUNS}", size.points, run + 1));
+        say(&format!("snapshot of {} backups, run {} of {RUNS}", size.points, run + 1));
         rustix::fs::sync();
         saves.ours.push(rate(&save(fleet, &out)?));
         if let Some(peer) = &peer {
@@ -194,7 +193,7 @@ fn saved_bytes(finished: &Finished) -> Result<(u64, u64)> {
     let saved = json(finished)?;
     let number = |name: &str| {
         let value = saved.get(name).and_then(Value::as_u64);
-        value.with_context(|| format!("`snapshot save` names no {name}"))
+        value.with_context(|| format!("`snapshot save` did not report {name}"))
     };
     Ok((number("state_bytes")?, number("audit_bytes")?))
 }
@@ -215,7 +214,8 @@ fn gap<T>(
             done.map(|_| began.elapsed())
         });
         let gap = runtime.block_on(writer.longest_gap(&|| over.load(Ordering::Relaxed)));
-        let took = working.join().map_err(|_| anyhow::anyhow!("the work beside panicked"))??;
+        let took =
+            working.join().map_err(|_| anyhow::anyhow!("the concurrent task panicked"))??;
         Ok((gap?.as_secs_f64() * 1000.0, took))
     })
 }

@@ -26,9 +26,9 @@ const FIGURE: Figure = Figure {
     target: Some(1.0),
     peer_name: "limit of 50 ms",
     how: "",
-    note: "`TransferLeader` under one writer that commits unchanged points without a pause, \
-           through the coordinator that neither leads nor will: the longest time between two of \
-           its acknowledgements, from 400 ms before to 400 ms after",
+    note: "`TransferLeader` while one writer continuously commits unchanged backups through the \
+           coordinator that is neither the old nor the new leader: longest gap between \
+           acknowledgements, from 400 ms before to 400 ms after",
 };
 const LIMIT_MS: f64 = 50.0;
 
@@ -75,7 +75,7 @@ async fn transfer(fleet: &Fleet, to: u64) -> Result<()> {
     loop {
         let moved =
             operator
-                .call("moving the leadership", |channel| {
+                .call("transferring leadership", |channel| {
                     let request = request.clone();
                     async move {
                         v1::fleet_client::FleetClient::new(channel).transfer_leader(request).await
@@ -86,10 +86,10 @@ async fn transfer(fleet: &Fleet, to: u64) -> Result<()> {
             Ok(_) => return Ok(()),
             // It lags a little behind, having been the leader of the run before.
             Err(error) if error.code() == Code::Unavailable && started.elapsed() < DEADLINE => {}
-            Err(error) => return Err(error).context("no transfer"),
+            Err(error) => return Err(error).context("leadership transfer failed"),
         }
         if started.elapsed() > DEADLINE {
-            bail!("the leadership did not move");
+            bail!("the leader did not change");
         }
     }
 }

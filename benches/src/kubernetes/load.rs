@@ -102,7 +102,7 @@ impl<'a> Load<'a> {
             anyhow::Ok(count)
         })?;
         let took = begun.elapsed();
-        ensure!(count == expected, "{count} objects are there, not {expected}");
+        ensure!(count == expected, "found {count} objects, expected {expected}");
         Ok(took)
     }
 

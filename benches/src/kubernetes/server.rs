@@ -18,7 +18,7 @@ const READY_DEADLINE: Duration = Duration::from_secs(90);
 
 /// Where the program of this name is.
 pub(super) fn peer(name: &str) -> Result<PathBuf> {
-    say(&format!("{name}: built unless it is there, some minutes once"));
+    say(&format!("locating {name}; building it the first time takes a few minutes"));
     let find = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/peers/find");
     let found = process::run(Command::new(find).arg(name))?;
     let text = String::from_utf8(found.stdout)?;

@@ -19,7 +19,7 @@ use crate::owner::Files;
 use crate::unit::Server;
 use crate::{handles, key_files, reload, signals, when};
 
-/// Verbs of an agent.
+/// Commands for agents.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Generate a cluster key and a signing key for a new agent
@@ -66,7 +66,7 @@ pub struct InitArgs {
     pub dir: PathBuf,
 }
 
-/// A token as people give it.
+/// Flags that supply a token.
 #[derive(Args)]
 pub struct TokenText {
     /// Enrollment token from `strongroom cluster enroll` or `strongroom operator add`

@@ -27,7 +27,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// A coordinator that sends nothing for so long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Verbs about the audit log.
+/// Commands for the audit log.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List audit events, newest first (requires the viewer role)

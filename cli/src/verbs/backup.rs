@@ -38,7 +38,7 @@ use crate::when::Sense;
 /// A coordinator rejects a selector with more terms.
 const SERVER_TERMS_MAX: usize = 64;
 
-/// Verbs about recovery points.
+/// Commands for backups.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Take a backup with the agent on this machine, and wait until it is committed

@@ -23,7 +23,7 @@ use crate::selector::SelectorArgs;
 use crate::views::{ClusterView, cluster_rows, first_names};
 use crate::{key_files, operator};
 
-/// Verbs about clusters.
+/// Commands for clusters.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List clusters

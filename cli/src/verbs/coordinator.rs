@@ -14,7 +14,7 @@ use crate::error::{CliError, Result};
 use crate::owner::Files;
 use crate::{handles, reload, signals};
 
-/// Verbs of a coordinator.
+/// Commands that run on a coordinator's host.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Run a coordinator until it receives SIGINT or SIGTERM

@@ -14,7 +14,7 @@ use crate::operator;
 use crate::selector::ClusterArgs;
 use crate::views::{FindingView, finding_rows};
 
-/// Verbs about findings.
+/// Commands for findings.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List the findings of the fleet, its coordinators and its clusters
@@ -42,7 +42,7 @@ pub struct ListArgs {
     pub stale: bool,
 }
 
-/// Arguments of `finding clear`. Without --cluster and --node it is one of the fleet.
+/// Arguments of `finding clear`. Without --cluster and --node, it clears a fleet-wide finding.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   # Confirm that a source was emptied on purpose

@@ -12,7 +12,7 @@ use super::confirm_time;
 use crate::context::Context;
 use crate::error::Result;
 
-/// Verbs about the fleet as a whole.
+/// Commands for the fleet.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Initialize a fleet with its CA, first coordinator and first admin

@@ -26,7 +26,7 @@ pub use verify::VerifyArgs;
 /// Name of the public half.
 pub const RECOVERY_PUB: &str = "recovery.pub";
 
-/// Verbs about keys.
+/// Commands for keys.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Generate a recovery key, split it into shares and write recovery.pub

@@ -88,7 +88,7 @@ impl From<FileError> for CliError {
     }
 }
 
-/// What opens the sealed fields of an export.
+/// Keys that decrypt the encrypted fields of an export.
 #[derive(Debug, Args)]
 struct KeyArgs {
     /// The neuvector-store-secret Secret, as YAML, JSON or a mounted directory; repeatable

@@ -14,7 +14,7 @@ use crate::error::{CliError, Result};
 use crate::operator;
 use crate::output::count;
 
-/// Verbs about coordinators.
+/// Commands for managing coordinators.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List the coordinators and any membership change in progress

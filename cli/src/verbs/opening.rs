@@ -24,7 +24,7 @@ use crate::output::{Screen, count};
 use crate::recovery::{Recovery, ShareArgs};
 use crate::when::Moment;
 
-/// The key that opens a point: the cluster's own, or the fleet's recovery key.
+/// The key that decrypts a backup: the cluster key or the recovery key.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct KeyArgs {
@@ -32,7 +32,7 @@ pub struct KeyArgs {
     key: OptionalKeyArgs,
 }
 
-/// The same where a verb can do something without a key.
+/// The same key, for commands where it is optional.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct OptionalKeyArgs {
@@ -43,7 +43,7 @@ pub struct OptionalKeyArgs {
     recovery: RecoveryArgs,
 }
 
-/// The keys that open the points of several clusters: each one's own, or the fleet's recovery key.
+/// The keys that decrypt the backups of several clusters: their cluster keys or the recovery key.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct SeveralKeyArgs {

@@ -20,7 +20,7 @@ use crate::output::Rows;
 use crate::verbs::agent::TokenText;
 use crate::{operator, views, when};
 
-/// Verbs about operators.
+/// Commands for users.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Create a one-time enrollment token for a user (requires the admin role)
@@ -56,7 +56,7 @@ pub enum Verb {
     List(ListArgs),
 }
 
-/// What an operator may do.
+/// A user's role.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum RoleArg {
     /// Can read everything, and restore with a key

@@ -137,7 +137,7 @@ impl ObjectSelection {
     }
 }
 
-/// Which items.
+/// Selects items.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct ItemArgs {
@@ -227,7 +227,7 @@ impl ItemArgs {
     }
 }
 
-/// How much of each change.
+/// Sets the level of detail for each change.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub struct LineArgs {

@@ -17,7 +17,7 @@ use crate::verbs::policy::{Detail, judge};
 use crate::views::policy::VerdictsView;
 use crate::{operator, views, when};
 
-/// Verbs about acts that wait.
+/// Commands for pending changes.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List pending changes

@@ -22,7 +22,7 @@ use crate::selector::SelectorArgs;
 use crate::views::policy::{ChangeView, SetView, VerdictsView};
 use crate::{listing, operator};
 
-/// Verbs about policies.
+/// Commands for retention policies.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Validate a policy file and run its tests, without applying it
@@ -81,7 +81,7 @@ pub struct DiffArgs {
     selector: SelectorArgs,
 }
 
-/// Which verdicts are shown.
+/// Selects the retention decisions to show.
 #[derive(Debug, Args, Default)]
 pub struct Detail {
     /// Show only this cluster

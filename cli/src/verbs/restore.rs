@@ -167,7 +167,7 @@ fn patterns(
     read.map_err(|error| CliError::usage(format!("{flag}: {error}")))
 }
 
-/// What to do where something else is already there.
+/// How to handle a target that already exists with different content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OnConflict {
     /// Keep the existing item.

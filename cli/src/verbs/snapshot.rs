@@ -45,7 +45,7 @@ const TRY_PAUSE: Duration = Duration::from_millis(500);
 /// Pieces between the network and the disk, 1 MiB each.
 const PIECES_MAX: usize = 4;
 
-/// Verbs about snapshots of the coordinators.
+/// Commands for coordinator snapshots.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Save the coordinators' state to a file (requires the operator role)

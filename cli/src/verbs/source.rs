@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::output::Rows;
 
-/// Verbs of sources.
+/// Commands for sources.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Find applications to back up from a cluster's AppBindings

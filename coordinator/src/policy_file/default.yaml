@@ -1,4 +1,4 @@
-# What is kept of which clusters: strongroom policy apply FILE
+# Retention policies. Apply them with: strongroom policy apply FILE
 version: 1
 time_zone: UTC
 

@@ -60,7 +60,7 @@ impl Usable {
     /// Encodes a state that is restored instead of the one in the file.
     pub(super) fn encode_instead(&mut self, state: &State) -> Vec<u8> {
         let mut bytes = Vec::new();
-        codec::write_state(state, &mut bytes).expect("memory takes what is written");
+        codec::write_state(state, &mut bytes).expect("writing to memory cannot fail");
         self.state_bytes = bytes.len() as u64;
         self.state_sha256 = Sha256::digest(&bytes);
         bytes

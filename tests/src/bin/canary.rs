@@ -6,20 +6,20 @@ use std::process::ExitCode;
 use clap::Parser;
 use tests::canary::{self, Options};
 
-/// Saves snapshots of a fleet under writes, with kills and pauses at random moments, and looks
-/// whether each good file holds what it must and nothing else.
+/// Saves snapshots during writes while killing and pausing processes at random, and checks
+/// that each valid snapshot contains exactly the expected data.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Snapshots to save
     #[arg(long, default_value_t = 100)]
     snapshots: u32,
-    /// What happens, to whom and when [default: drawn]
+    /// Seed that selects the faults, their targets and their timing [default: random]
     #[arg(long)]
     seed: Option<u64>,
-    /// Only this round of the seed's
+    /// Run only this round of the seed
     #[arg(long, value_name = "ROUND")]
     only: Option<u32>,
-    /// MiB of sealed bytes in the fleet
+    /// MiB of encrypted data in the fleet
     #[arg(long, value_name = "MIB", default_value_t = 24)]
     filler: usize,
 }
@@ -38,7 +38,7 @@ async fn main() -> ExitCode {
     };
     let report = canary::run(options).await;
     println!(
-        "seed {seed}: {} good ({} after a new beginning), {} failed, {} killed, {} wrong; {} writes",
+        "seed {seed}: {} good ({} after a retry), {} failed, {} killed, {} wrong; {} writes",
         report.good,
         report.retried,
         report.failed,

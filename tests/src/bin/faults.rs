@@ -8,7 +8,7 @@ use tests::sweep::{self, Row};
 use tests::{Agent, Fleet, points};
 
 #[derive(Debug, Parser)]
-#[command(about = "Damages files and kills programs, and looks what becomes of it")]
+#[command(about = "Corrupts files and kills processes, then checks the results")]
 struct Arguments {
     #[command(subcommand)]
     what: What,
@@ -16,21 +16,21 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Every kind of file: every byte changed, cut short, swapped, replaced
+    /// Corrupt each byte of every kind of file, and truncate, swap and replace the files
     Corruption {
-        /// Change one byte of so many
+        /// Corrupt every Nth byte
         #[arg(long, default_value_t = 1)]
         step: usize,
     },
-    /// One file of each kind under a real node, and bundles of a running one
+    /// Damage one file of each kind on a real node, and the bundles of a running node
     Nodes {
-        /// Times that every bundle is damaged
+        /// Number of times to damage each bundle
         #[arg(long, default_value_t = 20)]
         rounds: usize,
     },
-    /// Real programs killed before each of their durable steps
+    /// Kill real processes before each of their durable steps
     Points {
-        /// Kill before one step of so many
+        /// Kill before every Nth step
         #[arg(long, default_value_t = 1)]
         every: usize,
     },
@@ -39,7 +39,7 @@ enum What {
 fn report(rows: &[Row]) -> ExitCode {
     println!("{}", sweep::table(rows));
     for what in rows.iter().flat_map(|row| &row.unnoticed).take(50) {
-        println!("unnoticed: {what}");
+        println!("undetected: {what}");
     }
     if rows.iter().all(Row::is_good) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -50,7 +50,7 @@ async fn main() -> ExitCode {
         What::Corruption { step } => {
             let swept = sweep::whole::run(step).await;
             for kind in &swept.unknown {
-                println!("nobody damages this: {kind}");
+                println!("file kind not covered: {kind}");
             }
             report(&swept.rows)
         }
@@ -95,6 +95,6 @@ async fn nodes(rounds: usize) -> ExitCode {
     let mut rows = vec![sweep::nodes::sweep_bundles(&fleet, 3, rounds).await];
     rows.extend(sweep::nodes::sweep_stopped(&mut fleet, 3).await);
     let new = sweep::nodes::rejoin(&mut fleet, 3).await;
-    println!("node 3 was removed, and node {new} took its place with every bundle");
+    println!("node {new} replaced node 3 and has every bundle");
     report(&rows)
 }

@@ -8,20 +8,20 @@ use clap::Parser;
 use tests::binary::workspace;
 use tests::histories::{self, Reads};
 
-/// Runs fleets of three processes under kills, pauses and partitions, and has a checker say whether
-/// what their clients saw is linearizable.
+/// Runs three-process fleets under kills, pauses and partitions, and checks that
+/// the client histories are linearizable.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Runs that must show something
+    /// Number of conclusive runs required
     #[arg(long, default_value_t = 5)]
     runs: u64,
-    /// Of the first run; each of the others has the next number [default: drawn]
+    /// Seed of the first run, incremented for each later run [default: random]
     #[arg(long)]
     seed: Option<u64>,
-    /// Read whatever the asked node has: the checker must find that out
+    /// Allow stale reads, which the checker must detect
     #[arg(long)]
     local_reads: bool,
-    /// Where history and logs of a run that is not good are kept [default: target/histories]
+    /// Directory for the history and logs of unsuccessful runs [default: target/histories]
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
 }
@@ -29,7 +29,7 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if let Err(why) = histories::available() {
-        eprintln!("no runs here: {why}");
+        eprintln!("cannot run on this machine: {why}");
         return ExitCode::from(2);
     }
     let keep = arguments.keep.unwrap_or_else(|| workspace().join("target/histories"));
@@ -43,7 +43,7 @@ fn main() -> ExitCode {
             format!("cargo run --release -p tests --bin histories -- --runs 1 --seed {seed}");
         // A fleet that does not come back ends its run in the middle, and has said where its files are.
         let Ok(run) = std::panic::catch_unwind(|| histories::run(seed, reads, &keep)) else {
-            println!("seed {seed}: WRONG: it ended in the middle\n  again: {again}");
+            println!("seed {seed}: WRONG: the run was aborted\n  replay: {again}");
             bad += 1;
             seed += 1;
             continue;
@@ -54,14 +54,14 @@ fn main() -> ExitCode {
             "WRONG"
         } else if run.is_void() {
             void += 1;
-            "void"
+            "inconclusive"
         } else {
             good += 1;
             answered += run.answered;
             "good"
         };
         println!(
-            "seed {seed}: {verdict}; {} answers, {:.0} a second, {} unknown, {} changes of leader; {}",
+            "seed {seed}: {verdict}; {} responses, {:.0} per second, {} unknown, {} leader changes; {}",
             run.answered,
             run.rate,
             run.unknown,
@@ -78,7 +78,7 @@ fn main() -> ExitCode {
         seed += 1;
     }
     println!(
-        "{good} good, {bad} wrong, {void} void; {answered} answers; seeds {first} to {}",
+        "{good} good, {bad} wrong, {void} inconclusive; {answered} responses; seeds {first} to {}",
         seed - 1
     );
     if bad == 0 && good >= arguments.runs { ExitCode::SUCCESS } else { ExitCode::FAILURE }

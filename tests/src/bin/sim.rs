@@ -118,7 +118,7 @@ fn run_in_child(seed: u64, faults: u64) -> Summary {
         .expect("the simulator starts");
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| Summary {
         seeds: 1,
-        failures: vec![format!("seed {seed} failed: the simulator ended with {}", output.status)],
+        failures: vec![format!("seed {seed} failed: the simulator exited with {}", output.status)],
         ..Summary::default()
     })
 }

@@ -7,13 +7,13 @@ use std::time::Duration;
 use clap::Parser;
 use tests::load::{self, COMMIT_MAX, MEMORY_MAX, Options};
 
-/// Runs a fleet under honest and hostile load, and tells what memory and files its nodes take.
+/// Runs a fleet under normal and hostile load, and reports each node's memory and open files.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// With hostile clients
+    /// Duration of the load with hostile clients
     #[arg(long, default_value_t = 20)]
     minutes: u64,
-    /// Connections of the crowd
+    /// Number of hostile connections
     #[arg(long, default_value_t = 1000)]
     crowd: usize,
 }

@@ -7,13 +7,13 @@ use clap::Parser;
 use tempfile::TempDir;
 use tests::story;
 
-/// Tells the product's story on many small files, then on a big one, and compares what comes back.
+/// Runs the end-to-end scenario on many small files, then on a large one, and checks the restores.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Small files of the first story
+    /// Number of small files in the first scenario
     #[arg(long, default_value_t = 20_000)]
     files: usize,
-    /// MiB of the file of the second one
+    /// File size in the second scenario, in MiB
     #[arg(long, value_name = "MIB", default_value_t = 200)]
     big: usize,
 }
@@ -32,6 +32,6 @@ async fn main() {
     ] {
         let begun = Instant::now();
         story::tell(&source).await;
-        println!("{what}: came back as they were, {:.0} s", begun.elapsed().as_secs_f64());
+        println!("{what}: restored intact, {:.0} s", begun.elapsed().as_secs_f64());
     }
 }

@@ -154,7 +154,7 @@ impl Maker<'_> {
             let dropped = before.filter(|id| ![key_bundle, wraps].contains(id)).collect();
             Content::Changed(ChangedContent { added, dropped, manifest, key_bundle, wraps })
         } else {
-            let (fleet, key_bundle) = (self.fleet.id, head.context("no point yet")?.key_bundle);
+            let (fleet, key_bundle) = (self.fleet.id, head.context("no backup yet")?.key_bundle);
             let manifest = parent_manifest;
             let statement = PointStatement {
                 fleet,

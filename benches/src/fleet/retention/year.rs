@@ -33,7 +33,7 @@ pub(in crate::fleet) fn measure(
     directory: &Path,
     report: &mut Report,
 ) -> Result<()> {
-    say(&format!("making {POINTS} points"));
+    say(&format!("creating {POINTS} backups"));
     let source = fleet.agent_directory(&agents::name(0)).join("source");
     let write = |number: usize, round: u32| {
         std::fs::write(
@@ -51,7 +51,7 @@ pub(in crate::fleet) fn measure(
     }
     fleet.wait_whole()?;
     let state = growing::stopped(fleet, directory)?.state;
-    let cluster = state.cluster_named(&agents::name(0)).context("the cluster has gone")?;
+    let cluster = state.cluster_named(&agents::name(0)).context("cluster not found")?;
     let points: Vec<&PointRow> = state.points(&cluster.id).collect();
     let first = state.log_time().as_millis() - u64::from(POINTS) * HOUR_MS;
     let times = (0..).map(|hour| LogTime::from_millis(first + hour * HOUR_MS));
@@ -77,8 +77,9 @@ pub(in crate::fleet) fn measure(
         ("year_disk", "MiB", (with.0, without.0)),
         ("year_files", "files", (with.1, without.1)),
     ] {
-        let note = "8,760 points of 500 files of 1 to 4 KiB, three of which change each time, counted as \
-                    an hour apart; what the default policy keeps of them on one coordinator's disk, in blocks";
+        let note = "8,760 hourly backups (simulated time) of 500 files of 1 to 4 KiB, three of \
+                    which change each time; disk blocks used on one coordinator under the default \
+                    policy";
         let (better, peer_name) = (Better::Less, "no policy");
         let figure = Figure { name, unit, better, target: None, peer_name, how: "", note };
         report.add(figure, &Runs { ours: vec![ours], peer: vec![peer] })?;

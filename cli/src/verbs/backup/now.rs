@@ -15,7 +15,7 @@ use crate::output::count;
 use crate::size;
 use crate::views::PointView;
 
-/// Which agent: one of the two.
+/// Selects the agent. The flags are mutually exclusive.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct AgentArgs {

@@ -21,7 +21,7 @@ use crate::verbs::opening::no_point;
 use crate::when::Sense;
 use crate::{progress, when};
 
-/// Which points, where none is named.
+/// Selects backups when no backup ID is given.
 #[derive(Debug, Args)]
 pub struct ChoiceArgs {
     /// A backup ID, or a cluster name for its newest backup. With --offline, the newest backup whose bundles
@@ -112,7 +112,7 @@ pub(super) async fn export(
     for (cluster, which) in wanted {
         let reader = offline.clone();
         let name = cluster.clone();
-        let choosing = context.env.blocking("look at bundles", move || reader.choose(&name, which));
+        let choosing = context.env.blocking("inspect bundles", move || reader.choose(&name, which));
         let chosen = match choosing.await.map_err(agent::export::ExportError::from)? {
             Ok(chosen) => chosen,
             // Of all clusters one may have no point yet.

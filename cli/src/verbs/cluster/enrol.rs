@@ -63,7 +63,7 @@ pub struct RevokeArgs {
     pub name: String,
 }
 
-/// Verbs of `cluster token`.
+/// Subcommands of `cluster token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenVerb {
     /// Create one enrollment token for several new clusters

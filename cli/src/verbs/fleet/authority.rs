@@ -19,7 +19,7 @@ use crate::listing;
 use crate::verbs::opening::RecoveryArgs;
 use crate::{operator, views};
 
-/// Verbs about the fleet's certificate authority.
+/// Commands for the fleet's CA.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Show the current CA and the clients that still depend on the previous one

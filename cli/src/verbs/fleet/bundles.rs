@@ -25,7 +25,7 @@ pub struct BundlesArgs {
     pub verb: Option<Verb>,
 }
 
-/// Where bundles may be.
+/// Storage locations for bundles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Place {
     /// The disks of a quorum of coordinators
@@ -34,7 +34,7 @@ pub enum Place {
     Bucket,
 }
 
-/// Verbs about the bundles' place.
+/// Commands for bundle storage.
 #[derive(Debug, Clone, Copy, Subcommand)]
 pub enum Verb {
     /// Show where bundles are stored and the progress of a move

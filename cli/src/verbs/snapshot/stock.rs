@@ -18,7 +18,7 @@ pub(super) async fn stock(
     let needed: BTreeMap<BundleId, u64> =
         found.state.bundles().map(|(id, row)| (*id, row.facts.bytes)).collect();
     let directories = directories.to_vec();
-    let walked = context.env.blocking("look for bundles", move || {
+    let walked = context.env.blocking("find bundles", move || {
         let mut stock = Vec::new();
         for directory in &directories {
             for entry in walkdir::WalkDir::new(directory) {

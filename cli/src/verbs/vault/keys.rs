@@ -18,7 +18,7 @@ use crate::verbs::archive::{self, flawed};
 const FORMS: &str = "--keys accepts the output of `vault operator init` (text or JSON), the unsealer's Secret \
  (YAML, JSON or a mounted directory), or a file with one hex or base64 key per line";
 
-/// What opens a snapshot.
+/// Keys that decrypt a Vault snapshot.
 #[derive(Debug, Args)]
 pub(super) struct KeyArgs {
     /// File with unseal keys: the output of `vault operator init`, the unsealer's Secret, or one

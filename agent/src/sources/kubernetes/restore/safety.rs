@@ -82,7 +82,7 @@ pub(super) async fn make(
     let about = normal::encode(&json!({ "kubeSystemUid": uid }));
     contents.insert(CLUSTER_ITEM.to_vec(), (ItemKind::File, Place::Config, about));
     let file = SafetyFile::begin(point, directory, OsStr::new("kubernetes"), progress).await?;
-    let made = point.env().blocking("make a safety file", move || {
+    let made = point.env().blocking("create a safety file", move || {
         let held = HeldSource::new(SafetyFile::SOURCE, contents);
         let (entries, _) = list_all(&held).map_err(|e| RestoreError::SafetySeal(e.into()))?;
         let output = file.seal(Arc::new(held), entries)?;
