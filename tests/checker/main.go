@@ -1,7 +1,7 @@
-// The checker of histories: reads what clients of a fleet saw, one JSON object a line, and has
-// porcupine say whether there is an order in which one register per cluster explains it all.
-// Called by the harness (tests/src/histories). Ends with 0: linearizable, 1: not, 2: no answer in
-// time, 3: the history cannot be read.
+// Linearizability checker. Reads a history of client calls, one JSON object per line, and uses
+// porcupine to check it against a model with one register per cluster.
+// Called by the harness (tests/src/histories). Exit codes: 0 linearizable, 1 not linearizable,
+// 2 timeout, 3 unreadable history.
 package main
 
 import (
@@ -18,28 +18,28 @@ import (
 
 const usage = "usage: checker HISTORY SECONDS [PICTURE]"
 
-// One call of a client. What was asked and, by Answer, what came of it.
+// call is a client's request and its result.
 type call struct {
 	Cluster string `json:"cluster"`
 	Client  int    `json:"client"`
 	// Nanoseconds since the history began.
 	Begun int64 `json:"begun"`
-	// Zero: nobody knows whether it was done, now or ever.
+	// Zero if the outcome is unknown: the call may take effect at any time, or never.
 	Ended int64 `json:"ended"`
 	// start, read, open, commit
 	Kind string `json:"kind"`
 	// done, stale-head, stale-epoch, unknown
 	Answer string `json:"answer"`
 	Epoch  uint64 `json:"epoch"`
-	// The new or the found point: its number, its manifest, and the mark that no other has.
+	// The backup that was committed or read: its sequence number, manifest and unique mark.
 	Sequence uint64 `json:"sequence"`
 	Manifest string `json:"manifest"`
 	Mark     uint64 `json:"mark"`
-	// The manifest that the new point follows.
+	// The manifest of the new backup's parent.
 	Parent string `json:"parent"`
 }
 
-// The register: a cluster's head, and the epoch of its active agent.
+// head is the register: a cluster's latest backup and the epoch of its active agent.
 type head struct {
 	epoch    uint64
 	sequence uint64
@@ -47,7 +47,7 @@ type head struct {
 	mark     uint64
 }
 
-// step says whether the register in this state can have given this answer, and its next state.
+// step reports whether the call's result is valid in this state, and returns the next state.
 func step(now head, c call) (bool, head) {
 	switch c.Kind {
 	case "start":
@@ -70,7 +70,7 @@ func step(now head, c call) (bool, head) {
 		case "stale-head":
 			return active && !follows, now
 		case "unknown":
-			// Placed after everything else, it was never done.
+			// Ordering the call last is equivalent to it never taking effect.
 			if active && follows {
 				return true, next
 			}
@@ -105,13 +105,13 @@ func model() porcupine.Model {
 		},
 		DescribeState: func(state interface{}) string {
 			now := state.(head)
-			return fmt.Sprintf("epoch %d, point %d, %.6s", now.epoch, now.sequence, now.manifest)
+			return fmt.Sprintf("epoch %d, backup %d, %.6s", now.epoch, now.sequence, now.manifest)
 		},
 	}
 }
 
-// without leaves out commits without an answer that were never done: their number is known to be another
-// point's, and no number is given twice. Each would double what is to be searched, and explains nothing.
+// without drops unanswered commits that cannot have taken effect, because another backup has their sequence
+// number and numbers are never reused. Each would double the search space without affecting the result.
 func without(history []call) []call {
 	type place struct {
 		cluster  string

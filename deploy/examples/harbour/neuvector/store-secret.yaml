@@ -1,4 +1,4 @@
-# A key file: it opens the sensitive fields of export.json.
+# A key file: decrypts the sensitive fields of export.json.
 apiVersion: v1
 kind: Secret
 metadata:

@@ -1,4 +1,4 @@
-# A key file: without these shares Vault's data stays closed for ever.
+# A key file: without these shares Vault's data can never be unsealed.
 apiVersion: v1
 kind: Secret
 metadata:

@@ -1,4 +1,4 @@
-# What the berths application may read.
+# Vault policy for the berths workload.
 path "kv/data/berths/*" {
   capabilities = ["read"]
 }

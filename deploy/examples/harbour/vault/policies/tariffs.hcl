@@ -1,4 +1,4 @@
-# What the tariffs application may read.
+# Vault policy for the tariffs workload.
 path "kv/data/tariffs/*" {
   capabilities = ["read"]
 }
